@@ -67,6 +67,9 @@ impl Target {
 /// # Errors
 /// When the path leads nowhere, the method is not one for it, or the verb failed.
 pub async fn serve(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
+    if let Some((node, page)) = usage::kubelet::route(call.path()).filter(|_| reads(&call)) {
+        return usage::kubelet::serve(shell, &call, node, page).await;
+    }
     let query = Query::parse(call.uri.query())?;
     let accept = call.header(header::ACCEPT.as_str()).unwrap_or_default();
     let route = paths::parse(call.path(), accept)?;

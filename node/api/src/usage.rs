@@ -20,6 +20,7 @@ use super::read;
 use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 
+pub(crate) mod kubelet;
 pub mod peers;
 
 /// Usage reports by node id.
@@ -68,7 +69,7 @@ pub async fn by_pod(backend: &dyn Backend, nodes: BTreeSet<NodeId>) -> BTreeMap<
         // Of two starts of one container the later one counts.
         containers.sort_by_key(|container| container.attempt);
         for container in containers {
-            let Used { cpu_nanocores, memory_bytes } = container.used;
+            let Used { cpu_nanocores, memory_bytes, .. } = container.used;
             let uses = pods.entry(container.uid).or_default();
             uses.insert(container.container, Use { cpu_nanocores, memory_bytes });
         }

@@ -31,6 +31,8 @@ pub struct Used {
     pub cpu_nanocores: u64,
     /// Bytes.
     pub memory_bytes: u64,
+    /// All processor time so far, in nanoseconds. Earlier releases do not send it.
+    pub cpu_total_ns: Option<u64>,
 }
 
 /// The usage of a node and its containers, as sent to the requesting peer.
@@ -175,7 +177,11 @@ fn difference(before: &Sample, now: &Sample) -> NodeUsage {
 fn used(before: &Counter, now: &Counter) -> Used {
     let window = now.seen.duration_since(before.seen).as_nanos().max(1);
     let cores = u128::from(now.cpu_ns.saturating_sub(before.cpu_ns)) * 1_000_000_000 / window;
-    Used { cpu_nanocores: u64::try_from(cores).unwrap_or(u64::MAX), memory_bytes: now.memory_bytes }
+    Used {
+        cpu_nanocores: u64::try_from(cores).unwrap_or(u64::MAX),
+        memory_bytes: now.memory_bytes,
+        cpu_total_ns: Some(now.cpu_ns),
+    }
 }
 
 #[cfg(test)]
@@ -249,7 +255,7 @@ mod tests {
         let seen = Instant::now();
         let counter = |cpu_ns, seen| Counter { seen, cpu_ns, memory_bytes: 7 };
         let none = used(&counter(5, seen), &counter(3, seen + SHORTEST));
-        assert_eq!(none, Used { cpu_nanocores: 0, memory_bytes: 7 });
+        assert_eq!(none, Used { cpu_nanocores: 0, memory_bytes: 7, cpu_total_ns: Some(3) });
         assert_eq!(used(&counter(0, seen), &counter(5, seen)).cpu_nanocores, 5_000_000_000);
     }
 }

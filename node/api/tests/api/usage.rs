@@ -78,3 +78,25 @@ async fn what_is_measured_is_only_read() {
     }
     assert!(world.fake.writes().is_empty());
 }
+
+#[tokio::test]
+async fn the_proxy_of_a_node_has_the_metrics_that_prometheus_scrapes() {
+    let world = world().await;
+    let path = |node: &str, page: &str| format!("/api/v1/nodes/{node}/proxy/metrics/{page}");
+    for (page, line) in [
+        ("resource", "node_cpu_usage_seconds_total{} 3.000000000"),
+        ("resource", r#"pod_memory_working_set_bytes{namespace="default",pod="there"} 4194304"#),
+        (
+            "cadvisor",
+            r#"container_memory_working_set_bytes{container="web",namespace="default",pod="there",image="web:1"} 2097152"#,
+        ),
+    ] {
+        let text = world.request("GET", &path("gander", page)).send().await.text;
+        assert!(text.lines().any(|found| found == line) && !text.contains("\"here\""), "{text}");
+    }
+    for (node, code) in [("gone", 503), ("nobody", 404)] {
+        assert_eq!(world.request("GET", &path(node, "resource")).send().await.status.as_u16(), code);
+    }
+    world.bind("viewer", "view", "");
+    assert_eq!(world.user("viewer", &[], "GET", &path("gander", "resource")).send().await.status.as_u16(), 403);
+}
