@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skein_model::devices::Grant;
 use skein_model::objects::pod::{Container, ContainerPort, PodSpec};
-use skein_model::runtime::{ContainerRef, ContainerSpec, Extras, Port};
+use skein_model::runtime::{ContainerRef, ContainerSpec, Extras, Port, TerminationMessage};
 
 use super::environment::{PodFields, environment, expand};
 use super::security::security;
@@ -45,6 +45,10 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
         // Whoever makes the namespaces sets them.
         sysctls: if wish.network_of.is_none() { pod.template.spec.sysctls() } else { BTreeMap::new() },
         devices: wish.grants,
+        termination: (!container.termination_message_path.is_empty()).then(|| TerminationMessage {
+            path: format!("/{}", container.termination_message_path.trim_start_matches('/')),
+            falls_back_to_log: container.termination_message_policy == "FallbackToLogsOnError",
+        }),
     };
     Ok(ContainerSpec {
         namespace: pod.namespace.to_owned(),

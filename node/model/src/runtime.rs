@@ -14,7 +14,7 @@ pub mod reference;
 mod security;
 pub mod storage;
 
-pub use self::extras::Extras;
+pub use self::extras::{Extras, TerminationMessage};
 pub use self::logins::Login;
 pub use self::security::Security;
 

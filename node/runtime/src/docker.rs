@@ -25,6 +25,7 @@ mod resolver;
 mod sandbox;
 mod session;
 mod sharing;
+mod termination;
 mod usage;
 mod watch;
 
@@ -86,6 +87,7 @@ pub(super) struct DockerEngine {
     images: Images,
     filler: fill::Filler,
     held: session::Held,
+    message_files: termination::MessageFiles,
     /// Set once the daemon shares images with its peers.
     pub(super) shared: OnceLock<Arc<skein_images::Images>>,
     /// The pids of the pod sandboxes.
@@ -113,6 +115,7 @@ impl DockerEngine {
             images: Images::open(&config.data_dir),
             filler: fill::Filler::default(),
             held: session::Held::default(),
+            message_files: termination::MessageFiles::new(&config.data_dir),
             shared: OnceLock::new(),
             sandboxes: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
@@ -192,7 +195,10 @@ impl DockerEngine {
 
     async fn info(&self, docker: &Docker, found: &ContainerInspectResponse) -> Option<ContainerInfo> {
         let ip = self.address_of(docker, found).await;
-        let info = container::info(&self.owner, found, ip)?;
+        let mut info = container::info(&self.owner, found, ip)?;
+        if let ContainerState::Exited(exit) = &mut info.state {
+            *exit = self.with_message(&info.id, found, exit.clone()).await;
+        }
         if let Some(engine_id) = &found.id {
             self.ids().insert(info.id.clone(), engine_id.clone());
         }
@@ -232,6 +238,7 @@ impl DockerEngine {
             Box::pin(self.filler.prepare(docker, spec, &source, &mut mounts)).await?;
             host.mounts = Some(mounts);
         }
+        self.message_files.prepare(spec, &mut body);
         let options = CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
         match docker.create_container(Some(options), body).await {
             Ok(created) => Ok(created.id),
@@ -358,6 +365,7 @@ impl Engine for DockerEngine {
         let is_there = |id: &ContainerRef| infos.binary_search_by(|info| info.id.cmp(id)).is_ok();
         self.ids().retain(|id, _| is_there(id));
         self.sandboxes().retain(|id, _| is_there(id));
+        self.message_files.sweep(&infos);
         Ok(infos)
     }
 
@@ -424,7 +432,7 @@ impl Engine for DockerEngine {
         };
         let Some(found) = self.find(id).await? else { return Ok(nobody_saw("it was gone already")) };
         match container::state(found.state.as_ref()) {
-            ContainerState::Exited(exit) => return Ok(exit),
+            ContainerState::Exited(exit) => return Ok(self.with_message(id, &found, exit).await),
             ContainerState::Created => return Ok(nobody_saw("it never ran")),
             ContainerState::Running => {}
         }
@@ -439,7 +447,7 @@ impl Engine for DockerEngine {
         match self.find(id).await? {
             None => Ok(nobody_saw("somebody removed it")),
             Some(found) => match container::state(found.state.as_ref()) {
-                ContainerState::Exited(exit) => Ok(exit),
+                ContainerState::Exited(exit) => Ok(self.with_message(id, &found, exit).await),
                 _ => Err("the engine reports it as running after stopping it".to_owned()),
             },
         }
@@ -453,6 +461,7 @@ impl Engine for DockerEngine {
         self.ids().remove(id);
         self.sandboxes().remove(id);
         self.filler.forget(&id.uid);
+        self.message_files.remove(id);
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Builds a pod's status report.
 
 use skein_model::objects::source::{SourceKind, SourceName};
-use skein_model::status::{Phase, PodStatus};
+use skein_model::status::{ContainerPhase, ContainerStatus, Phase, PodStatus};
 
 use super::deadline::{DEADLINE_EXCEEDED, DEADLINE_MESSAGE};
 use super::halt::{INTERRUPTED, INTERRUPTED_MESSAGE};
@@ -9,6 +9,9 @@ use super::storage::{EVICTED, Storage};
 use super::{Admission, Pod};
 use crate::Context;
 use crate::container::Container;
+
+/// How many bytes the termination messages of a pod share, as in the kubelet. Those of the attempts before have as many.
+const MESSAGES_BYTES: usize = 12 * 1024;
 
 impl Pod {
     /// Whether it may use a named source, such as a volume claim. That cannot be ruled out while its template is unknown.
@@ -61,6 +64,7 @@ impl Pod {
         let on_host = spec.is_some_and(|spec| spec.host_network) && self.containers.iter().any(|c| !c.never_ran());
         let mut containers: Vec<_> =
             all.enumerate().map(|(n, (container, ready))| container.status(image(n), ready)).collect();
+        shorten_messages(&mut containers);
         // Clients derive initialization progress from this.
         self.sidecars().for_each(|n| containers[n].started = self.init[n].has_started());
         PodStatus {
@@ -108,6 +112,21 @@ impl Pod {
             Some(_) => Phase::Failed,
             None if self.containers.iter().any(Container::never_ran) => Phase::Pending,
             None => Phase::Running,
+        }
+    }
+}
+
+/// Keeps the report within its limit, whatever the containers write.
+fn shorten_messages(containers: &mut [ContainerStatus]) {
+    let share = MESSAGES_BYTES / containers.len().max(1);
+    for container in containers {
+        let now = match &mut container.state {
+            ContainerPhase::Terminated(end) => Some(end),
+            _ => None,
+        };
+        for end in now.into_iter().chain(container.last.as_mut()) {
+            let length = end.message.floor_char_boundary(share);
+            end.message.truncate(length);
         }
     }
 }

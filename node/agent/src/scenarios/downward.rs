@@ -1,13 +1,14 @@
-//! What a pod sees of itself: the downward API, and paths made of its variables.
+//! What a pod sees of itself: the downward API, and paths made of its variables; and what it says of its end.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skein_model::objects::pod::PodTemplateSpec;
-use skein_model::runtime::VolumeKind;
+use skein_model::runtime::{Exit, RuntimeAction, RuntimeEvent, VolumeKind};
+use skein_model::status::ContainerPhase;
 
-use super::super::SlotFacts;
 use super::super::fake::World;
+use super::super::{Input, SlotFacts};
 
 fn facts(template: &Value) -> SlotFacts {
     SlotFacts { template: PodTemplateSpec::of(template).map(Arc::new), ..super::mine(0) }
@@ -47,4 +48,24 @@ fn a_path_that_leads_out_of_its_volume_waits_for_another_annotation() {
         assert_eq!(super::waiting(&world), reason, "{part}");
     }
     assert_eq!(world.runtime.running().len(), 1);
+}
+
+#[test]
+fn a_termination_message_is_asked_for_and_reported_within_a_limit() {
+    let mut world = World::ready();
+    let web = json!({"name": "web", "image": "web:1", "terminationMessagePath": "/why"});
+    world.learn(facts(&json!({"spec": {"restartPolicy": "Never", "containers": [web]}})));
+    let mut path = None;
+    while let Some(action) = world.runtime.asked.front() {
+        if let RuntimeAction::Start(spec) = action {
+            path = spec.extras.termination.as_ref().map(|wanted| wanted.path.clone());
+        }
+        world.carry_out(0, true);
+    }
+    assert_eq!(path.as_deref(), Some("/why"));
+    let exit = Exit { code: Some(1), message: "é".repeat(40_000), ..Exit::default() };
+    world.give(Input::Runtime(RuntimeEvent::Exited { id: super::id(0, 1, 0), exit }));
+    let report = world.report();
+    let ContainerPhase::Terminated(end) = &report.containers[0].state else { panic!("{report:?}") };
+    assert_eq!(end.message, "é".repeat(6 * 1024));
 }

@@ -310,6 +310,12 @@ pub struct Container {
     /// Whether its standard input ends with that of the first client that was attached to it.
     #[serde(deserialize_with = "or_default")]
     pub stdin_once: bool,
+    /// The file in which it may say why it ended.
+    #[serde(deserialize_with = "or_default")]
+    pub termination_message_path: String,
+    /// `File` or `FallbackToLogsOnError`.
+    #[serde(deserialize_with = "or_default")]
+    pub termination_message_policy: String,
     /// Its options from the pod's annotation.
     #[serde(skip)]
     pub engine: Option<Arc<EngineOptions>>,

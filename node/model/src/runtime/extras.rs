@@ -19,12 +19,23 @@ pub struct Extras {
     pub sysctls: BTreeMap<String, String>,
     /// The devices that its node has chosen for it.
     pub devices: Vec<Grant>,
+    /// Where it may say why it ended.
+    pub termination: Option<TerminationMessage>,
+}
+
+/// Where the message of a container that has ended comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TerminationMessage {
+    /// The file that it may write.
+    pub path: String,
+    /// Whether the end of its log stands in if it fails and the file is empty.
+    pub falls_back_to_log: bool,
 }
 
 impl Extras {
-    /// Whether it asks for nothing.
+    /// Whether it asks for nothing. All containers ask for a termination message, and run as well without.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        *self == Extras::default()
+        *self == Extras { termination: self.termination.clone(), ..Extras::default() }
     }
 }

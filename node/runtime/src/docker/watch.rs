@@ -137,7 +137,7 @@ impl Watcher<'_> {
     async fn check_exit(&mut self, id: &ContainerRef) {
         let exit = match self.engine.find(id).await {
             Ok(Some(found)) => match container::state(found.state.as_ref()) {
-                ContainerState::Exited(exit) => exit,
+                ContainerState::Exited(exit) => self.engine.with_message(id, &found, exit).await,
                 ContainerState::Created | ContainerState::Running => return,
             },
             Ok(None) => {
