@@ -117,6 +117,10 @@ impl<'a> Translator<'a> {
             let mut open = if is_closed { BTreeSet::new() } else { self.publish(pod) };
             let routed = self.ingresses(pod);
             open.extend(routed.iter().map(|port| (*port, "TCP".to_owned())));
+            // The queries of its clients come from their machines.
+            if self.is_dns_server(&name) {
+                open.extend(["TCP", "UDP"].map(|protocol| (53, protocol.to_owned())));
+            }
             self.name(pod, &networks, open.clone());
             if !open.is_empty() {
                 let ports =
@@ -125,6 +129,13 @@ impl<'a> Translator<'a> {
                 self.objects.push(policy);
             }
         }
+    }
+
+    /// Whether any service has this one's fixed address under `dns`.
+    fn is_dns_server(&self, name: &str) -> bool {
+        let networks = &self.service(name)["networks"];
+        let mut servers = self.project.model["services"].entries().flat_map(|(_, other)| other["dns"].texts());
+        servers.any(|server| networks.entries().any(|(_, member)| member["ipv4_address"] == server))
     }
 
     /// How a pod finds others.

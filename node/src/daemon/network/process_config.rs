@@ -2,7 +2,7 @@
 //! cluster.
 
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -44,7 +44,11 @@ impl ProcessConfig {
 pub(super) fn names(plan: &Plan, zone: Arc<Zone>, upstream: Vec<SocketAddr>) -> Names {
     let who_appends = plan.pods.iter().filter(|pod| !pod.search.is_empty());
     let with_own = plan.pods.iter().filter(|pod| !pod.upstreams.is_empty());
-    let with_port = |server: &std::net::IpAddr| SocketAddr::new(*server, 53);
+    // A host without a default route cannot send to a Service's fixed address, but always to its own.
+    let with_port = |server: &IpAddr| {
+        let service = plan.services.iter().find(|service| service.fixed_address.map(IpAddr::V4) == Some(*server));
+        SocketAddr::new(service.and_then(|service| service.address).map_or(*server, IpAddr::V4), 53)
+    };
     Names {
         upstream_of: with_own.map(|pod| (pod.address, pod.upstreams.iter().map(with_port).collect())).collect(),
         zone,
