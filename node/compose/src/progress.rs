@@ -379,7 +379,18 @@ mod tests {
         let pod = json!({"status": {"containerStatuses": [{"name": "web", "state": {"waiting": waiting}}]}});
         let Container { service, state, status, .. } = container(&pod, "web");
         let (image, containers, ports, awaited) = (String::new(), Vec::new(), Vec::new(), Awaited::Start);
-        let web = Service { service, image, state, status, containers, ports, is_mixed: false, awaited, patience_s: 0 };
+        let web = Service {
+            service,
+            image,
+            state,
+            status,
+            containers,
+            ports,
+            is_mixed: false,
+            exit_code: None,
+            awaited,
+            patience_s: 0,
+        };
         assert_eq!(web.is_up(false, 1), Ok(false));
         assert_eq!(web.is_up(false, 60), Err("web cannot start: no such user".to_owned()));
     }

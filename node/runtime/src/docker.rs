@@ -296,15 +296,22 @@ impl DockerEngine {
         }
     }
 
-    async fn run(&self, docker: &Docker, engine_id: &str, spec: &ContainerSpec) -> Result<ContainerInfo, StartError> {
+    /// Starts a created container. `spec` is `None` for a sandbox.
+    async fn run(
+        &self,
+        docker: &Docker,
+        engine_id: &str,
+        spec: Option<&ContainerSpec>,
+    ) -> Result<ContainerInfo, StartError> {
         let vanished = || StartError::run("it was removed while starting");
         let mut found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         if container::state(found.state.as_ref()) == ContainerState::Created {
-            if spec.extras.engine.hold_streams {
+            let held = spec.filter(|spec| spec.extras.engine.hold_streams);
+            if let Some(spec) = held {
                 Box::pin(self.hold(docker, engine_id, spec)).await.map_err(StartError::run)?;
             }
             if let Err(error) = docker.start_container(engine_id, None::<StartContainerOptions>).await {
-                self.held.take(&spec.id);
+                drop(held.and_then(|spec| self.held.take(&spec.id)));
                 return Err(StartError::run(messages::of(&error)));
             }
             found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
@@ -411,7 +418,7 @@ impl Engine for DockerEngine {
     async fn start(&self, spec: &ContainerSpec) -> Result<ContainerInfo, StartError> {
         let docker = self.connection.docker().await.map_err(StartError::create)?;
         let engine_id = self.create(&docker, spec).await?;
-        let result = self.run(&docker, &engine_id, spec).await;
+        let result = self.run(&docker, &engine_id, Some(spec)).await;
         match &result {
             Ok(info) => self.images.used(&info.image_id),
             // Should it stay behind, the next start adopts it.

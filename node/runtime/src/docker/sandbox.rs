@@ -139,7 +139,7 @@ impl DockerEngine {
     pub(super) async fn hold_network(&self, network: &PodNetwork) -> Result<ContainerInfo, StartError> {
         let docker = self.connection.docker().await.map_err(StartError::create)?;
         let engine_id = self.create_sandbox(&docker, network).await?;
-        let info = self.run(&docker, &engine_id).await?;
+        let info = self.run(&docker, &engine_id, None).await?;
         if info.state != ContainerState::Running {
             return Err(StartError::run("what holds the pod's network has ended"));
         }
