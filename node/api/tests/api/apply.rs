@@ -58,7 +58,7 @@ async fn what_is_applied_is_created_changed_and_owned() {
     let read = world.request("GET", WEB).send().await;
     assert_eq!(read.json(), changed.json());
     let list = world.request("GET", DEPLOYMENTS).send().await.json();
-    assert_eq!(list["items"][0]["metadata"].get("managedFields"), None, "a list has none");
+    assert_eq!(list["items"][0]["metadata"]["managedFields"], read.json()["metadata"]["managedFields"]);
 }
 
 #[tokio::test]
