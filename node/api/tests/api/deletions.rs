@@ -55,7 +55,9 @@ async fn a_pod_gets_the_time_that_a_deletion_gives_it() {
     assert_eq!(world.request("DELETE", of_slot).json(&soon).send().await.status.as_u16(), 200);
     let WriteOp::Edit { edits, .. } = world.fake.writes().pop().unwrap().op else { panic!("no edit") };
     assert_eq!(&*edits[0].path, PLACEMENT_LEAF);
-    assert_eq!(edits[1], Edit::set(&format!("grace[\"{uid}\"]"), Scalar::Int(1)));
+    let mut leaf = "grace".to_owned();
+    skein_crdt_state::path::push_field(&mut leaf, &uid);
+    assert_eq!(edits[1], Edit::set(&leaf, Scalar::Int(1)));
 }
 
 #[tokio::test]

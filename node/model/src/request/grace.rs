@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_crdt_state::{Edit, Kind, Leaf, LeafPath, ObjectKey, ObjectState, Scalar};
+use skein_crdt_state::{Edit, Kind, Leaf, LeafPath, ObjectKey, ObjectState, Scalar, path};
 
 use super::WriteOp;
 use crate::rendered::rfc3339;
@@ -66,7 +66,9 @@ pub fn given(document: &ObjectState, uid: &str) -> Option<u32> {
 }
 
 fn leaf_of(uid: &str) -> String {
-    format!("{GRACE_FIELD}[\"{uid}\"]")
+    let mut leaf = GRACE_FIELD.to_owned();
+    path::push_field(&mut leaf, uid);
+    leaf
 }
 
 #[cfg(test)]
@@ -79,7 +81,7 @@ mod tests {
     #[test]
     fn a_slot_holds_the_grace_of_its_last_pod_alone() {
         let edits = of_slot(&BTreeMap::new(), "u-1", 5);
-        assert_eq!(edits, [Edit::set("grace[\"u-1\"]", Scalar::Int(5))]);
+        assert_eq!(edits, [Edit::set("grace.u-1", Scalar::Int(5))]);
         let leaf = Leaf {
             value: Scalar::Int(5),
             stamp: Hlc(1),
@@ -88,9 +90,16 @@ mod tests {
             counter: 1,
             others: Vec::new(),
         };
-        let known = [("grace[\"u-1\"]".into(), leaf.clone()), ("placement".into(), leaf)].into();
-        let expected = [Edit::unset("grace[\"u-1\"]"), Edit::set("grace[\"u-2\"]", Scalar::Int(0))];
+        let known = [("grace.u-1".into(), leaf.clone()), ("placement".into(), leaf)].into();
+        let expected = [Edit::unset("grace.u-1"), Edit::set("grace.u-2", Scalar::Int(0))];
         assert_eq!(of_slot(&known, "u-2", 0), expected);
+    }
+
+    #[test]
+    fn the_store_takes_the_grace_of_any_uid() {
+        for uid in ["217f33b3-7303", "c0ff02aa-d5e3"] {
+            assert!(path::parse(&leaf_of(uid)).is_some(), "{uid}");
+        }
     }
 
     #[test]
