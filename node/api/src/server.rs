@@ -403,7 +403,7 @@ async fn serve_connection<S>(
             if let Some(connection_permit) = connection_permit {
                 request.extensions_mut().insert(connection_permit);
             }
-            let answer: Response<Body> = shell.answer(origin, certificate.as_deref(), request).await;
+            let answer: Response<Body> = Box::pin(shell.answer(origin, certificate.as_deref(), request)).await;
             Ok::<_, std::convert::Infallible>(answer.map(|body| Holding { body, _held: busy }))
         }
     });

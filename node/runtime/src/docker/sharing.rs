@@ -24,6 +24,8 @@ use crate::engine::{Engine as _, ImageError};
 
 /// How many parts of an export are read ahead.
 const PARTS_AHEAD: usize = 8;
+/// An image that gets its tag so soon after it was made has hardly been through a registry.
+const BUILD_TAGGED_WITHIN_S: u64 = 60;
 
 impl DockerEngine {
     pub(crate) fn image_engine(&self) -> Arc<dyn skein_images::Engine> {
@@ -74,17 +76,20 @@ struct ImageEngine {
 /// The repositories from which an image came, by its names with digests.
 ///
 /// The containerd store gives every image such a name, with its id as the digest. Recent engines say which ones they have built.
-/// Of the others, one with a bare name is taken for a build, unless it lacks some of its architectures: if it is Docker Hub's it is
-/// public, and no secret guards it.
+/// Of the others, one that has all its architectures is taken for a build if it has a parent here, was tagged as soon as it was made,
+/// or has a bare name: if that is Docker Hub's it is public, and no secret guards it.
 fn pulled_from(summary: &ImageSummary, inspected: &Value) -> BTreeSet<String> {
     let (id, is_whole) = (summary.id.as_str(), summary.manifests.iter().flatten().all(|manifest| manifest.available));
     let is_built = inspected["Identity"]["Build"].as_array().is_some_and(|builds| !builds.is_empty());
+    let tagged_s = inspected["Metadata"]["LastTagTime"].as_str().and_then(parse_rfc3339).map(|ms| ms / 1000);
+    let age_s = tagged_s.zip(u64::try_from(summary.created).ok()).and_then(|(tagged, made)| tagged.checked_sub(made));
+    let looks_built = !summary.parent_id.is_empty() || age_s.is_some_and(|age| age <= BUILD_TAGGED_WITHIN_S);
     let repository = |named: &String| {
         let reference = Reference::parse(named)?;
         let name = reference.familiar().name;
         let is_own_registry = ["localhost:7500/", "127.0.0.1:7500/"].iter().any(|own| named.starts_with(own));
         let is_unknown = reference.digest.as_deref() == Some(id) && inspected["Identity"]["Pull"].is_null();
-        let is_own = is_built || is_own_registry || (is_unknown && is_whole && !name.contains('/'));
+        let is_own = is_built || is_own_registry || (is_unknown && is_whole && (looks_built || !name.contains('/')));
         (!is_own).then_some(name)
     };
     summary.repo_digests.iter().filter_map(repository).collect()
@@ -239,5 +244,14 @@ mod tests {
             assert_eq!(found.contains(name), is_pulled, "{name} {identity}");
             assert_eq!(found.is_empty(), !is_pulled, "{name} {identity}");
         }
+    }
+
+    #[test]
+    fn where_the_engine_does_not_say_an_image_that_was_tagged_at_once_is_a_build() {
+        let id = format!("sha256:{}", "a".repeat(64));
+        let summary =
+            ImageSummary { repo_digests: vec![format!("team/web@{id}")], id, created: 10, ..ImageSummary::default() };
+        let tagged = |at: &str| pulled_from(&summary, &json!({"Metadata": {"LastTagTime": at}})).len();
+        assert_eq!([tagged("1970-01-01T00:00:12.5Z"), tagged("1970-01-01T01:00:00Z")], [0, 1]);
     }
 }
