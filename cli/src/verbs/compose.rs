@@ -74,10 +74,20 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, sh
         ComposeVerb::Logs(flags) => return Box::pin(logs::logs(client, &mut cluster, &flags)).await,
         ComposeVerb::Exec(flags) => return Box::pin(session::exec(client, &cluster, &flags)).await,
         ComposeVerb::Down { volumes, rmi, which, .. } => {
-            Box::pin(check_owner(client, options, &cluster)).await?;
+            // With `-p` the project is meant, whatever files lie here.
+            let here = skein_compose::load(options, &Disk).ok().filter(|_| options.name.is_none());
+            if let Some(project) = &here {
+                Box::pin(check_owner(client, project, &cluster)).await?;
+            }
             // Only the files tell which images were built.
             let project = rmi.as_ref().map(|_| load(options, &which.services)).transpose()?;
-            let planned = plan::down(&cluster, &which.services, volumes)?;
+            let mut planned = plan::down(&cluster, &which.services, volumes)?;
+            for claim in here.iter().flat_map(|project| plan::spare_undeclared(&mut planned, project)) {
+                let (claim, namespace) = (printable(&claim), &cluster.namespace);
+                note(format!(
+                    "The volume {claim} stays, since the files do not have it. To delete it: kubectl -n {namespace} delete pvc {claim}"
+                ));
+            }
             steps::end(client, &mut cluster, &planned, which.timeout).await?;
             let Some(project) = project else { return Ok(()) };
             return images::remove(client, &project, &which.services, rmi.as_deref() == Some("all")).await;
@@ -99,14 +109,11 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, sh
     Ok(())
 }
 
-/// Folders of one name are everywhere, so `down` in one must not remove the project of another. `-p` says that it is meant.
-async fn check_owner(client: &Client, options: &Options, cluster: &Cluster) -> Result<(), Failure> {
-    let Some(project) = skein_compose::load(options, &Disk).ok().filter(|_| options.name.is_none()) else {
-        return Ok(());
-    };
+/// Folders of one name are everywhere, so `down` in one must not remove the project of another.
+async fn check_owner(client: &Client, project: &Project, cluster: &Cluster) -> Result<(), Failure> {
     let request = up::request(up::machine(client, &super::status::read(client).await?))?;
     match cluster.record(&project.name)? {
-        Some(record) if plan::record(&project, &Disk, cluster, &request).is_err() => {
+        Some(record) if plan::record(project, &Disk, cluster, &request).is_err() => {
             let (name, places) = (&project.name, printable(&record.places.join(" and ")));
             Err(Failure::new(format!("the project {name} is {}'s, from {places}", printable(&record.owner)))
                 .next(format!("type this there, or if you mean it: skein compose -p {name} down")))

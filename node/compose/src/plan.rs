@@ -5,6 +5,9 @@ mod up;
 
 use serde_json::{Value, json};
 
+use crate::names::{VOLUME, label};
+use crate::project::Project;
+
 pub use self::one_off::{OneOff, one_off, opening};
 pub use self::up::{DockerVolume, Listens, OldVolumes, Request, Up, record, up};
 use crate::cluster::{CLAIM, Cluster, RECORD, annotation, is, is_workload, name_of, needs, owner_of, summary_of};
@@ -105,6 +108,19 @@ pub fn down(cluster: &Cluster, services: &[String], volumes: bool) -> Result<Vec
     steps.extend(claims.into_iter().cloned().map(Step::Delete));
     steps.extend(cluster.find("Secret", RECORD).filter(|_| volumes && services.is_empty()).cloned().map(Step::Delete));
     Ok(steps)
+}
+
+/// Takes the named volumes that the files do not declare out of the steps of `down`, as Docker leaves them. Returns their claims' names.
+pub fn spare_undeclared(steps: &mut Vec<Step>, project: &Project) -> Vec<String> {
+    let mut spared = Vec::new();
+    steps.retain(|step| {
+        let Step::Delete(claim) = step else { return true };
+        let is_named = claim["kind"] == CLAIM && annotation(claim, VOLUME).is_some_and(|name| !name.contains(':'));
+        let stays = is_named && !project.model["volumes"].entries().any(|(key, _)| label(key) == name_of(claim));
+        spared.extend(stays.then(|| name_of(claim).to_owned()));
+        !stays
+    });
+    spared
 }
 
 pub(crate) fn claims_of(workload: &Value) -> impl Iterator<Item = &str> {

@@ -188,6 +188,17 @@ fn a_volume_that_becomes_external_is_spared_and_one_under_a_new_key_is_not_begun
 }
 
 #[test]
+fn down_spares_a_volume_that_the_files_do_not_have() {
+    let (folder, mut world) = running();
+    let mut steps = plan::down(&world.cluster(), &[], true).unwrap();
+    assert!(plan::spare_undeclared(&mut steps, &folder.load().unwrap()).is_empty());
+    folder.write("compose.yaml", "services: {web: {image: w}}");
+    assert_eq!(plan::spare_undeclared(&mut steps, &folder.load().unwrap()), ["data"]);
+    world.run(&steps);
+    assert!(world.objects.iter().any(|one| one["kind"] == "PersistentVolumeClaim"));
+}
+
+#[test]
 fn down_ends_dependents_first_and_keeps_data_unless_all_its_machines_are_there() {
     let (_folder, mut world) = running();
     let done = world.run(&plan::down(&world.cluster(), &[], false).unwrap());
