@@ -50,7 +50,9 @@ pub(super) async fn docker_volumes(
         Err(error) if imports => return Err(image::no_docker(&error).next("run this where docker volume ls works")),
         Err(error) => {
             if is_new && error.kind() != io::ErrorKind::NotFound {
-                warn(format!("Docker does not say whether it has volumes of this project: {error}"));
+                warn(format!(
+                    "if Docker has volumes of this project, they are not seen; use sudo to import them: {error}"
+                ));
             }
             return Ok(Vec::new());
         }
