@@ -197,9 +197,12 @@ fn hosts(written: &Value) -> Long {
 }
 
 fn unknown(key: &str, known: &[Attribute]) -> String {
-    let shared = |name: &str| name.bytes().zip(key.bytes()).take_while(|(a, b)| a == b).count();
-    match known.iter().map(|attribute| attribute.name).max_by_key(|name| shared(name)).filter(|name| shared(name) > 2) {
-        Some(name) => format!("unknown attribute; did you mean {name}?"),
+    const MAX_SLIPS: usize = 2;
+    // A very long key is no slip of the finger, and comparing it would take long.
+    let names = known.iter().map(|attribute| attribute.name).filter(|name| name.len().abs_diff(key.len()) <= MAX_SLIPS);
+    let nearest = names.map(|name| (strsim::osa_distance(name, key), name)).min();
+    match nearest.filter(|(slips, _)| *slips <= MAX_SLIPS) {
+        Some((_, name)) => format!("unknown attribute; did you mean {name}?"),
         None => "unknown attribute; check its spelling and its indentation".to_owned(),
     }
 }

@@ -148,3 +148,9 @@ fn of_a_b_and_a_again_b_stays_within_a_file_and_a_across_files() {
     folder.write("compose.yaml", &format!("services: {{s: {{extends: {{file: lib.yaml, service: m}}, {a}}}}}"));
     assert_eq!(said(&folder), "b /a");
 }
+
+#[test]
+fn a_misspelled_attribute_gets_the_nearest_name() {
+    let problems = Folder::with(&[("compose.yaml", "services: {a: {image: x, prots: [1]}}")]).load().unwrap_err();
+    assert!(problems[0].ends_with("did you mean ports?"), "{problems:?}");
+}
