@@ -195,6 +195,7 @@ static REPLICA_SET_FIELDS: [SelectableField; 1] =
 static SERVICE_FIELDS: [SelectableField; 2] =
     [field("spec.clusterIP", &["/spec/clusterIP"]), field("spec.type", &["/spec/type"])];
 static SECRET_FIELDS: [SelectableField; 1] = [field("type", &["/type"])];
+static SIGNING_FIELDS: [SelectableField; 1] = [field("spec.signerName", &["/spec/signerName"])];
 
 static JOB_FIELDS: [SelectableField; 1] =
     [SelectableField { name: "status.successful", pointers: &["/status/succeeded"], absent: "0" }];
@@ -208,6 +209,7 @@ fn own_fields(kind: &str) -> &'static [SelectableField] {
         kind::REPLICA_SET_KIND | kind::REPLICATION_CONTROLLER_KIND => &REPLICA_SET_FIELDS,
         kind::SERVICE_KIND => &SERVICE_FIELDS,
         kind::JOB_KIND => &JOB_FIELDS,
+        kind::SIGNING_REQUEST_KIND => &SIGNING_FIELDS,
         "Secret" => &SECRET_FIELDS,
         _ => &[],
     }

@@ -22,6 +22,7 @@ pub mod resource;
 pub mod review;
 pub mod schema;
 mod sidecar;
+pub mod signing;
 pub mod status;
 pub mod structure;
 pub mod table;

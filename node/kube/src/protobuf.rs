@@ -92,7 +92,7 @@ fn read(body: &[u8], with_status: bool) -> Result<Value, ProtobufError> {
     }
     let schema = schema_of(&api_version, &kind)
         .ok_or_else(|| ProtobufError::Kind { api_version: api_version.clone(), kind: kind.clone() })?;
-    let mut object = message(schema, raw, None, 0)?;
+    let mut object = message(schema, raw, [0, 0], 0)?;
     if let Some(status) = readiness::for_status(schema).field("status").filter(|_| with_status) {
         for piece in Wire::new(raw) {
             match piece? {
@@ -125,7 +125,7 @@ fn schema_of(api_version: &str, kind: &str) -> Option<&'static TypeSchema> {
 fn message(
     of: &'static TypeSchema,
     bytes: &[u8],
-    envelope: Option<u32>,
+    envelope: [u32; 2],
     depth: u32,
 ) -> Result<Map<String, Value>, ProtobufError> {
     if depth > MAX_DEPTH {
@@ -134,10 +134,11 @@ fn message(
     let mut fields = Map::new();
     for piece in Wire::new(bytes) {
         let (tag, piece) = piece?;
-        if let (None, Piece::Bytes(inner)) = (envelope, &piece)
-            && of.fields.iter().any(|field| field.envelope == Some(tag))
+        let deeper = if envelope[0] == 0 { [tag, 0] } else { [envelope[0], tag] };
+        if let (0, 1.., Piece::Bytes(inner)) = (envelope[1], tag, &piece)
+            && of.fields.iter().any(|field| field.envelope == deeper || [field.envelope[0], 0] == deeper)
         {
-            fields.append(&mut message(of, inner, Some(tag), depth + 1)?);
+            fields.append(&mut message(of, inner, deeper, depth + 1)?);
             continue;
         }
         // Fields that this version does not know are skipped, as every protobuf reader does.
@@ -208,7 +209,7 @@ fn value(name: &str, ty: &'static Ty, piece: Piece<'_>, depth: u32) -> Result<Op
         },
         (Ty::IntOrString, Piece::Bytes(bytes)) => int_or_string(name, bytes)?,
         (Ty::Time | Ty::MicroTime, Piece::Bytes(bytes)) => return timestamp(bytes, matches!(ty, Ty::MicroTime)),
-        (Ty::Object(of), Piece::Bytes(bytes)) => Value::Object(message(of, bytes, None, depth + 1)?),
+        (Ty::Object(of), Piece::Bytes(bytes)) => Value::Object(message(of, bytes, [0, 0], depth + 1)?),
         (Ty::Raw, Piece::Bytes(bytes)) => match Wire::new(bytes).next().transpose()? {
             Some((1, Piece::Bytes(text))) => {
                 serde_json::from_slice(text).map_err(|_| ProtobufError::Json(name.to_owned()))?

@@ -13,6 +13,7 @@ mod events;
 mod extension;
 mod metrics;
 mod others;
+mod policies;
 mod reviews;
 mod snapshot;
 mod workloads;
@@ -30,6 +31,9 @@ pub use metrics::{NODE_METRICS, POD_METRICS};
 pub use others::{
     CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, LEASES, NETWORK_POLICIES,
     POD_DISRUPTION_BUDGETS, POD_DISRUPTION_BUDGETS_V1BETA1, PRIORITY_CLASSES, ROLE_BINDINGS, ROLES, STORAGE_CLASSES,
+};
+pub use policies::{
+    CERTIFICATE_SIGNING_REQUESTS, RUNTIME_CLASSES, VALIDATING_ADMISSION_POLICIES, VALIDATING_ADMISSION_POLICY_BINDINGS,
 };
 pub use reviews::{
     LOCAL_SUBJECT_ACCESS_REVIEWS, SELF_SUBJECT_ACCESS_REVIEWS, SELF_SUBJECT_REVIEWS, SELF_SUBJECT_RULES_REVIEWS,
@@ -81,6 +85,8 @@ pub struct Resource {
 pub enum Subresource {
     /// `/status`: the object; a write changes only its status.
     Status,
+    /// `/approval`: like `/status`, for those who approve or deny a request for a certificate.
+    Approval,
     /// `/scale`.
     Scale,
     /// `/log`.
@@ -233,6 +239,10 @@ pub static SERVED: &[&Resource] = &[
     &VOLUME_SNAPSHOTS,
     &VOLUME_SNAPSHOT_CLASSES,
     &VOLUME_SNAPSHOT_CONTENTS,
+    &VALIDATING_ADMISSION_POLICIES,
+    &VALIDATING_ADMISSION_POLICY_BINDINGS,
+    &CERTIFICATE_SIGNING_REQUESTS,
+    &RUNTIME_CLASSES,
 ];
 
 /// Authentication and authorization reviews, which are never stored.
@@ -308,7 +318,7 @@ mod tests {
     }
 
     /// The kinds whose schema is all their validation.
-    const SCHEMA_ONLY: [&str; 9] = [
+    const SCHEMA_ONLY: [&str; 10] = [
         "CSIDriver",
         "CSIStorageCapacity",
         "ControllerRevision",
@@ -316,6 +326,7 @@ mod tests {
         "Lease",
         "Namespace",
         "Node",
+        "RuntimeClass",
         "ServiceAccount",
         "VolumeSnapshotContent",
     ];

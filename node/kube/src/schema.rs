@@ -9,9 +9,11 @@ use skein_crdt_state::{Kind, Layout};
 
 use crate::resource;
 
+pub mod admission_policy;
 pub mod affinity;
 pub mod autoscaling;
 pub mod batch;
+pub mod certificate;
 pub mod claim;
 pub mod cluster;
 pub mod container;
@@ -27,6 +29,7 @@ pub mod policy;
 pub mod rbac;
 pub mod readiness;
 pub mod review;
+pub mod runtime_class;
 pub mod secret;
 pub mod security;
 pub mod service;
@@ -182,8 +185,8 @@ pub struct Field {
     pub name: &'static str,
     /// Its tag in protobuf.
     pub tag: u32,
-    /// The tag of the protobuf message that wraps it; JSON inlines that message.
-    pub envelope: Option<u32>,
+    /// The tags of the protobuf messages that wrap it, outermost first, or 0. JSON inlines those messages.
+    pub envelope: [u32; 2],
     /// Its type.
     pub ty: Ty,
     /// The keys of a list whose elements merge one by one.
@@ -219,7 +222,7 @@ impl Field {
         Field {
             name,
             tag,
-            envelope: None,
+            envelope: [0, 0],
             ty,
             keys: &[],
             repeats: false,
@@ -270,8 +273,12 @@ impl Field {
         self
     }
 
-    pub(crate) const fn within(mut self, envelope: u32) -> Self {
-        self.envelope = Some(envelope);
+    pub(crate) const fn within(self, envelope: u32) -> Self {
+        self.within_both(envelope, 0)
+    }
+
+    pub(crate) const fn within_both(mut self, outer: u32, inner: u32) -> Self {
+        self.envelope = [outer, inner];
         self
     }
 

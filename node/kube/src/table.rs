@@ -15,6 +15,7 @@ pub(crate) mod cluster;
 pub(crate) mod extension;
 pub(crate) mod network;
 pub(crate) mod pod;
+pub(crate) mod policies;
 pub(crate) mod policy;
 pub(crate) mod snapshot;
 pub(crate) mod workload;

@@ -9,6 +9,7 @@ use crate::status::{Fault, Problem};
 use crate::structure::joined;
 use crate::{check, effect};
 
+pub(crate) mod admission_policy;
 pub(crate) mod batch;
 pub(crate) mod extension;
 mod metadata;

@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::{
-    admissionregistration, apps, authentication, authorization, autoscaling, batch, coordination, core, discovery,
-    events, networking, policy, rbac, scheduling, storage,
+    admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates, coordination, core,
+    discovery, events, networking, node, policy, rbac, scheduling, storage,
 };
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde::de::value::Error;
@@ -248,6 +248,14 @@ fn upstream(group: &str, kind: &str, version: &str) -> Option<Shape> {
         ("admissionregistration.k8s.io", "MutatingWebhookConfiguration") => {
             shape_of::<admissionregistration::v1::MutatingWebhookConfiguration>()
         }
+        ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy") => {
+            shape_of::<admissionregistration::v1::ValidatingAdmissionPolicy>()
+        }
+        ("admissionregistration.k8s.io", "ValidatingAdmissionPolicyBinding") => {
+            shape_of::<admissionregistration::v1::ValidatingAdmissionPolicyBinding>()
+        }
+        ("certificates.k8s.io", _) => shape_of::<certificates::v1::CertificateSigningRequest>(),
+        ("node.k8s.io", _) => shape_of::<node::v1::RuntimeClass>(),
         ("admissionregistration.k8s.io", _) => shape_of::<admissionregistration::v1::ValidatingWebhookConfiguration>(),
         ("apiregistration.k8s.io", _) => shape_of::<APIService>(),
         ("storage.k8s.io", "CSIDriver") => shape_of::<storage::v1::CSIDriver>(),

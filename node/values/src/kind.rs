@@ -1,6 +1,8 @@
 //! The stored names (`Kind.group`) of the kinds that both the API and the controllers refer to. They are part of
 //! object keys, so they must never change.
 
+/// The stored name of `CertificateSigningRequest`.
+pub const SIGNING_REQUEST_KIND: &str = "CertificateSigningRequest.certificates.k8s.io";
 /// The stored name of `ControllerRevision`.
 pub const REVISION_KIND: &str = "ControllerRevision.apps";
 /// The stored name of `CronJob`.
@@ -49,23 +51,27 @@ pub const ACCOUNT_KIND: &str = "ServiceAccount";
 pub const STATEFUL_SET_KIND: &str = "StatefulSet.apps";
 /// The stored name of `StorageClass`.
 pub const STORAGE_CLASS_KIND: &str = "StorageClass.storage.k8s.io";
+/// The stored name of `ValidatingAdmissionPolicy`.
+pub const ADMISSION_POLICY_KIND: &str = "ValidatingAdmissionPolicy.admissionregistration.k8s.io";
 /// The stored name of `VolumeSnapshot`.
 pub const SNAPSHOT_KIND: &str = "VolumeSnapshot.snapshot.storage.k8s.io";
 /// The stored name of `VolumeSnapshotContent`.
 pub const SNAPSHOT_CONTENT_KIND: &str = "VolumeSnapshotContent.snapshot.storage.k8s.io";
 
 /// The API groups that skein serves. Of an object in any other it cannot know whether it exists.
-pub const SERVED_GROUPS: [&str; 15] = [
+pub const SERVED_GROUPS: [&str; 17] = [
     "",
     "admissionregistration.k8s.io",
     "apiregistration.k8s.io",
     "apps",
     "autoscaling",
     "batch",
+    "certificates.k8s.io",
     "coordination.k8s.io",
     "discovery.k8s.io",
     "events.k8s.io",
     "networking.k8s.io",
+    "node.k8s.io",
     "policy",
     "rbac.authorization.k8s.io",
     "scheduling.k8s.io",

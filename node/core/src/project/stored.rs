@@ -5,6 +5,7 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
 use skein_model::objects::account::{ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use skein_model::objects::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME, STATEFUL_SET_KIND};
 use skein_model::rendered::{SHOWN_NAME_LEAF, api_names, generation, time};
+use skein_values::kind::{ADMISSION_POLICY_KIND, SIGNING_REQUEST_KIND};
 
 use super::facts::Facts;
 use super::node::NODE_KIND;
@@ -77,6 +78,9 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
             "message": "skein serves only its own API groups and never calls that server",
             "lastTransitionTime": time(object.born().millis()),
         }]}),
+        // skein checks no types of expressions, so it has no warnings about them.
+        ADMISSION_POLICY_KIND => json!({"observedGeneration": generation(object), "typeChecking": {}}),
+        SIGNING_REQUEST_KIND => json!({}),
         JOB_KIND => return select_own_pods(fields),
         STATEFUL_SET_KIND => return show_claim_templates(fields),
         _ => return,

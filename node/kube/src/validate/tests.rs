@@ -7,6 +7,7 @@ use super::*;
 use crate::structure::{FieldValidation, normalise};
 use crate::{defaults, resource};
 
+mod admission_policy;
 mod pod_change;
 mod service;
 mod sidecars;

@@ -50,7 +50,7 @@ fn binding() -> Value {
 }
 
 /// Asserts that each change to a valid object gives errors with these prefixes.
-fn breaks<const N: usize>(resource: &Resource, sound: &Value, changes: [(&str, Value, &str); N]) {
+pub(super) fn breaks<const N: usize>(resource: &Resource, sound: &Value, changes: [(&str, Value, &str); N]) {
     assert_eq!(wrong(resource, sound.clone()), Vec::<String>::new(), "{}", resource.plural);
     for (pointer, value, expected) in changes {
         let mut object = sound.clone();

@@ -1,0 +1,116 @@
+//! The rules of CertificateSigningRequests. skein signs none, but signers that users install rely on these:
+//!
+//! - The server says who asked, since approvers decide by that.
+//! - Only `/approval` approves or denies, and only `/status` issues, so that roles can keep the two apart.
+//! - A decision and a certificate are final.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::{Map, Value};
+use skein_values::json::elements;
+
+use crate::check;
+use crate::resource::{CERTIFICATE_SIGNING_REQUESTS, Resource};
+use crate::status::Problem;
+
+/// The shortest lifetime that can be asked for, in seconds.
+const MIN_EXPIRATION_S: i64 = 600;
+
+pub(crate) fn validate(object: &Value, problems: &mut Vec<Problem>) {
+    let spec = &object["spec"];
+    let is_pem = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).contains("-----BEGIN CERTIFICATE REQUEST-----");
+    if spec["request"].as_str().is_some_and(|text| !BASE64.decode(text).is_ok_and(is_pem)) {
+        let why = "PEM block type must be CERTIFICATE REQUEST";
+        problems.push(Problem::invalid("spec.request", &"(not shown)".into(), why));
+    }
+    let is_qualified = |name: &str| {
+        let parts = name.split_once('/');
+        parts.is_some_and(|(domain, path)| check::dns_subdomain(domain).is_none() && !path.is_empty())
+    };
+    if spec["signerName"].as_str().is_some_and(|name| !is_qualified(name)) {
+        let why = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
+        problems.push(Problem::invalid("spec.signerName", &spec["signerName"], why));
+    }
+    if spec["expirationSeconds"].as_i64().is_some_and(|seconds| seconds < MIN_EXPIRATION_S) {
+        let why = format!("may not specify a duration less than {MIN_EXPIRATION_S} seconds");
+        problems.push(Problem::invalid("spec.expirationSeconds", &spec["expirationSeconds"], &why));
+    }
+}
+
+/// Names the requester in a new request, whatever it said. Leaves objects of other kinds as they are.
+pub fn name_requester(resource: &Resource, object: &mut Value, user: &str, groups: &[String]) {
+    let is_request = *resource == CERTIFICATE_SIGNING_REQUESTS;
+    let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut).filter(|_| is_request) else { return };
+    spec.retain(|field, _| !matches!(field.as_str(), "uid" | "extra"));
+    spec.insert("username".to_owned(), user.into());
+    spec.insert("groups".to_owned(), groups.into());
+}
+
+pub(crate) fn has_condition(status: &Value, kind: &str) -> bool {
+    elements(&status["conditions"]).any(|condition| condition["type"] == kind)
+}
+
+/// The status that results from writing `new` over `old`, through `/approval` or else `/status`.
+///
+/// # Errors
+/// When it breaks one of the rules.
+pub fn written(old: &Value, new: &Value, is_approval: bool) -> Result<Value, Problem> {
+    let refused = |why: String| Err(Problem::forbidden("status.conditions", &why));
+    for kind in ["Approved", "Denied", "Failed"] {
+        let (had, has) = (has_condition(old, kind), has_condition(new, kind));
+        if had && !has {
+            return refused(format!("updates may not remove a condition of type {kind:?}"));
+        }
+        if has && !had && !is_approval && kind != "Failed" {
+            return refused(format!("a condition of type {kind:?} is added through /approval"));
+        }
+        if elements(&new["conditions"]).any(|condition| condition["type"] == kind && condition["status"] != "True") {
+            return refused(format!("a condition of type {kind:?} must have the status \"True\""));
+        }
+    }
+    if has_condition(new, "Approved") && has_condition(new, "Denied") {
+        return refused("Approved and Denied conditions are mutually exclusive".to_owned());
+    }
+    let certificate = if is_approval { &old["certificate"] } else { &new["certificate"] };
+    if old["certificate"].is_string() && *certificate != old["certificate"] {
+        return Err(Problem::forbidden("status.certificate", "updates may not modify existing certificate content"));
+    }
+    let fields = [("conditions", &new["conditions"]), ("certificate", certificate)];
+    let set = fields.into_iter().filter(|(_, value)| !crate::validate::is_empty(value));
+    Ok(set.map(|(field, value)| (field.to_owned(), value.clone())).collect::<Map<String, Value>>().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn with(kinds: &[&str]) -> Value {
+        json!({"conditions": kinds.iter().map(|kind| json!({"type": kind, "status": "True"})).collect::<Vec<_>>()})
+    }
+
+    #[test]
+    fn only_an_approver_decides_and_only_once() {
+        let (none, approved) = (json!({}), with(&["Approved"]));
+        assert_eq!(written(&none, &approved, true), Ok(approved.clone()));
+        assert!(written(&none, &approved, false).is_err());
+        assert!(written(&approved, &none, true).is_err());
+        assert!(written(&approved, &with(&["Approved", "Denied"]), true).is_err());
+    }
+
+    #[test]
+    fn only_a_signer_issues_and_only_once() {
+        let (none, issued) = (json!({}), json!({"certificate": "YQ=="}));
+        assert_eq!(written(&none, &issued, true), Ok(none.clone()));
+        assert_eq!(written(&none, &issued, false), Ok(issued.clone()));
+        assert!(written(&issued, &json!({"certificate": "Yg=="}), false).is_err());
+    }
+
+    #[test]
+    fn nobody_asks_in_the_name_of_another() {
+        let mut request = json!({"spec": {"username": "root", "uid": "0", "groups": ["system:masters"]}});
+        name_requester(&CERTIFICATE_SIGNING_REQUESTS, &mut request, "ann", &["staff".to_owned()]);
+        assert_eq!(request["spec"], json!({"username": "ann", "groups": ["staff"]}));
+    }
+}
