@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use serde_json::json;
+use serde_json::{Value, json};
 use skein_crdt_state::{Edit, ObjectKey, WriteId};
 use skein_kube::admission::{DeleteOptions, Prepared, Propagation, check_update, delete_options};
 use skein_kube::resource::{self, Resource};
@@ -24,7 +24,7 @@ use super::derived::{is_derived, why_recreated, why_undeletable};
 use super::read::{self, object_answer};
 use super::routes::{ApiRequest, Target};
 use super::shell::{Shell, now_ms};
-use super::write::{Change, lock, send, update};
+use super::write::{After, Change, lock, send, update};
 
 /// A pod's default termination grace period, in seconds.
 const DEFAULT_GRACE_S: u64 = 30;
@@ -308,7 +308,18 @@ async fn disown(
     if let Some(owners) = new["metadata"]["ownerReferences"].as_array_mut() {
         owners.retain(|reference| reference["uid"] != owner.value["metadata"]["uid"]);
     }
-    let checked = check_update(target.resource, &dependent.value, new, FieldValidation::Ignore)?;
+    overwrite(shell, asked, target, dependent, new).await.map(drop)
+}
+
+/// Updates an object on behalf of a request that is about something else.
+pub(super) async fn overwrite(
+    shell: &Arc<Shell>,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    current: &Rendered,
+    new: Value,
+) -> Result<After, Status> {
+    let checked = check_update(target.resource, &current.value, new, FieldValidation::Ignore)?;
     let prepared = Prepared {
         name: target.name().to_owned(),
         namespace: target.object.namespace.to_string(),
@@ -319,7 +330,7 @@ async fn disown(
         dry_run: false,
         managed_fields: None,
     };
-    update(shell, asked, target, dependent, prepared, Change::default()).await.map(drop)
+    update(shell, asked, target, current, prepared, Change::default()).await
 }
 
 /// Checks that a deletion is allowed, and returns the heads on which it is conditional.

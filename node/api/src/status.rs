@@ -1,6 +1,6 @@
 //! Writes of `/status`, by which controllers report on an object: MetalLB of a Service, ingress-nginx of an Ingress. The status is kept in
 //! the object's document. For kinds whose status skein derives, nothing is stored except the conditions of a pod's readiness gates
-//! and a Node's extended resources.
+//! and a Node's extended resources. A workload's pod that is declared failed is replaced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use skein_crdt_state::WriteId;
-use skein_kube::admission::{WrittenStatus, gate_changes, patched_status, replaced_status};
+use skein_kube::admission::{DeleteOptions, WrittenStatus, gate_changes, patched_status, replaced_status};
 use skein_kube::apply::status::prune;
 use skein_kube::apply::{ApplyOptions, is_apply, only_for_apply};
 use skein_kube::check::label_key;
@@ -19,13 +19,17 @@ use skein_model::objects::pod::readiness;
 use skein_model::objects::quantity::Quantity;
 use skein_model::release::THIRD_RELEASE;
 use skein_model::request::WriteOp;
+use skein_model::slot::SLOT_KIND;
 
 use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::{Authored, Rendered};
 use super::read::{self, object_answer};
+use super::remove;
 use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{RACES_LIMIT, edits, lock, send, until_shown_again, wait_to_see};
+
+mod signing;
 
 /// Answers a replace or a patch of an object's status.
 ///
@@ -35,12 +39,17 @@ pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
     for race in 1.. {
         let (current, authored) = read::managed(shell, target).await?;
         let old = Versioned { value: &current.value, version: shell.hub.version_of(current.stamp) }.to_value();
-        let written = written(asked, target, &old)?;
+        let mut written = written(asked, target, &old)?;
         let version = written.resource_version.as_deref();
         if race == 1 && wait_to_see(shell, target, &current, version).await? {
             continue;
         }
         let named = lock(shell, target, &current, version)?;
+        if is_declared_failed(&current, &written.status) {
+            let options = DeleteOptions { dry_run: asked.write_options()?.dry_run, ..DeleteOptions::default() };
+            return remove::remove(shell, asked, target, &current, &options).await;
+        }
+        written.depends_on_old |= signing::admit(shell, asked, target, &current.value, &mut written.status).await?;
         let retries = written.depends_on_old && named.is_none() && race < RACES_LIMIT;
         let if_heads = if written.depends_on_old { Some(current.heads.clone()) } else { named };
         match keep(shell, asked, target, (&current, &authored), written, if_heads).await {
@@ -51,6 +60,13 @@ pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
         }
     }
     Err(Status::conflict(target.resource, target.name()))
+}
+
+/// Whether a client says that a workload's pod has failed, which Kubernetes' controllers answer by replacing it.
+fn is_declared_failed(pod: &Rendered, status: &Value) -> bool {
+    let is_slot = pod.key.as_ref().is_some_and(|key| key.kind().as_str() == SLOT_KIND);
+    let has_ended = matches!(pod.value["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    is_slot && !has_ended && status["phase"] == "Failed"
 }
 
 fn written(asked: &ApiRequest<'_>, target: &Target, old: &Value) -> Result<WrittenStatus, Status> {
@@ -76,7 +92,7 @@ async fn keep(
     written: WrittenStatus,
     if_heads: Option<Vec<WriteId>>,
 ) -> Result<Answer, Status> {
-    let WrittenStatus { mut status, applied, mut warnings, .. } = written;
+    let WrittenStatus { mut status, applied, annotations, mut warnings, .. } = written;
     let mut notes = Vec::new();
     if let Some(applied) = applied.filter(|_| !derives_status(target.resource)) {
         let manager = ApplyOptions::of_query(asked.query.iter())?.manager;
@@ -122,6 +138,13 @@ async fn keep(
             let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
             warnings.extend(reply.warnings);
             after = read::managed(shell, target).await?.0;
+        }
+        if let Some(annotations) = annotations.filter(|_| !is_node) {
+            let mut new = (*after.value).clone();
+            new["metadata"]["annotations"] = annotations;
+            let annotated = Box::pin(remove::overwrite(shell, asked, target, &after, new)).await?;
+            warnings.extend(annotated.warnings);
+            after = annotated.object;
         }
     }
     let mut answer = object_answer(shell, target.resource, StatusCode::OK, &after);

@@ -100,3 +100,30 @@ async fn an_applied_status_loses_what_its_manager_omits_and_keeps_what_others_ap
         assert_eq!(kinds.concat(), left, "after {manager} applied {kind}");
     }
 }
+
+#[tokio::test]
+async fn annotations_are_written_with_a_status() {
+    let world = with_service().await;
+    let patch = json!({"metadata": {"annotations": {"seen": "yes"}}, "status": at("10.0.0.1")});
+    let path = format!("{SERVICES}/web/status");
+    let shown = world.request("PATCH", &path).patch("merge-patch+json", &patch).send().await.json();
+    assert_eq!((&shown["metadata"]["annotations"]["seen"], &shown["status"]), (&json!("yes"), &at("10.0.0.1")));
+}
+
+#[tokio::test]
+async fn a_request_for_a_certificate_names_its_requester_and_is_approved_only_by_its_subresource() {
+    const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+    let world = World::new().await;
+    let pem = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K";
+    let spec = json!({"request": pem, "signerName": "example.com/a", "usages": ["client auth"], "username": "other"});
+    let made = world.request("POST", REQUESTS).json(&json!({"metadata": {"name": "a"}, "spec": spec})).send().await;
+    assert_eq!(made.status.as_u16(), 201, "{}", made.text);
+    assert_ne!(made.json()["spec"]["username"], "other");
+    let approved = json!({"status": {"conditions": [{"type": "Approved", "status": "True"}]}});
+    for (part, code) in [("status", 422), ("approval", 200)] {
+        let path = format!("{REQUESTS}/a/{part}");
+        let response = world.request("PATCH", &path).patch("merge-patch+json", &approved).send().await;
+        assert_eq!(response.status.as_u16(), code, "{}", response.text);
+    }
+    assert_eq!(world.request("GET", &format!("{REQUESTS}/a")).send().await.json()["status"], approved["status"]);
+}

@@ -1,4 +1,4 @@
-//! Writes to the status subresource. All other fields are ignored.
+//! Writes to the status subresource. All other fields but the annotations are ignored.
 
 use serde_json::{Value, json};
 
@@ -22,6 +22,8 @@ pub struct WrittenStatus {
     pub depends_on_old: bool,
     /// Of an apply, the status in its body, which is null if it has none.
     pub applied: Option<Value>,
+    /// The annotations, if they are not those that the object has.
+    pub annotations: Option<Value>,
     /// Warnings for the client.
     pub warnings: Vec<String>,
 }
@@ -40,7 +42,14 @@ pub fn replaced_status(
     let (new, warnings) = body::read_with_status(content_type, bytes, options.field_validation)?;
     let resource_version =
         Some(text(new["metadata"].get("resourceVersion")).to_owned()).filter(|text| !text.is_empty());
-    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old: false, applied: None, warnings };
+    let written = WrittenStatus {
+        status: json!({}),
+        resource_version,
+        depends_on_old: false,
+        applied: None,
+        annotations: None,
+        warnings,
+    };
     checked(resource, old, new, written, options.field_validation)
 }
 
@@ -71,7 +80,8 @@ pub fn patched_status(
         Patch::Strategic(body) if is_apply(content_type) => Some(body["status"].clone()),
         _ => None,
     };
-    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old, applied, warnings };
+    let written =
+        WrittenStatus { status: json!({}), resource_version, depends_on_old, applied, annotations: None, warnings };
     checked(resource, old, new, written, options.field_validation)
 }
 
@@ -93,6 +103,9 @@ fn checked(
     if !asked.is_empty() && asked != has {
         return Err(Status::uid_conflict(resource, name, asked, has));
     }
+    let annotations = &new["metadata"]["annotations"];
+    written.annotations =
+        (annotations.is_object() && *annotations != old["metadata"]["annotations"]).then(|| annotations.clone());
     // Convert it to the storage version.
     let stored = resource::of_kind(&resource.kind()).unwrap_or(resource);
     let field = stored.schema.field("status").ok_or_else(Status::no_such_resource)?;

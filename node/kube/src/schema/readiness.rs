@@ -1,4 +1,4 @@
-//! Readiness gates, and the conditions that clients write for them. The rest of a pod's status is not looked into.
+//! Readiness gates, and the conditions that clients write for them. Of the rest of a pod's status only the phase is read.
 
 use super::meta::OBJECT_META;
 use super::pod::POD;
@@ -27,7 +27,10 @@ static POD_CONDITION: TypeSchema = TypeSchema {
 
 static POD_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodStatus",
-    fields: &[Field::new("conditions", 2, Ty::List(&Ty::Object(&POD_CONDITION))).keyed(&["type"])],
+    fields: &[
+        Field::new("phase", 1, Ty::Str),
+        Field::new("conditions", 2, Ty::List(&Ty::Object(&POD_CONDITION))).keyed(&["type"]),
+    ],
 };
 
 static POD_WITH_CONDITIONS: TypeSchema = TypeSchema {
