@@ -21,6 +21,8 @@ use super::shell::{Call, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
 use super::user_quotas::Full;
 
+mod socket;
+
 /// The maximum number of concurrent log reads through this peer, including followed ones. At the limit, a new read
 /// evicts the oldest of the heaviest user or gets 429.
 pub const LOGS_LIMIT: usize = 256;
@@ -41,6 +43,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, pod: &Rendered, query: &Quer
     if limit == Some(0) {
         return Err(Status::new(422, "Invalid", "limitBytes: must be greater than 0"));
     }
+    let upgrade = socket::agree(call).await?;
     let share = shell.logs.take(call.caller.own()).map_err(|full| {
         let message = match full {
             Full::OfUser => "you have too many log streams open at this peer; close some, or ask another peer",
@@ -61,6 +64,9 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, pod: &Rendered, query: &Quer
     })?;
     let log = log_while_read(limited(log, limit), UNREAD_LIMIT, shell.metrics.clone());
     let log = log.take_until(shell.stop.clone().cancelled_owned()).take_until(call.until_revoked(shell, share));
+    if let Some(upgrade) = upgrade {
+        return Ok(socket::serve(shell, upgrade, log.boxed()));
+    }
     let mut answer = Response::new(Body::from_stream(log));
     *answer.status_mut() = StatusCode::OK;
     set_content_type(&mut answer, "text/plain");

@@ -546,3 +546,14 @@ async fn a_command_that_closes_its_output_and_reads_nothing_ends_with_its_client
     drop(socket);
     until_ended(&pid).await;
 }
+
+#[tokio::test]
+async fn a_log_is_sent_over_a_websocket() {
+    let world = world().await;
+    let mut socket = dial(&world, &path("there", "log"), "binary.k8s.io").await.unwrap();
+    let mut log = Vec::new();
+    while let Message::Binary(bytes) = next(&mut socket).await {
+        log.extend_from_slice(&bytes);
+    }
+    assert_eq!(log, b"one\ntwo\nthree\n");
+}
