@@ -119,6 +119,19 @@ fn lingering(view: &View, workload: &ObjectKey) -> BTreeSet<u32> {
     view.lingering.iter().filter(|slot| slot.starts_with(&prefix)).filter_map(number).collect()
 }
 
+/// The highest surplus ordinal of an ordered set, if it has to wait: as in Kubernetes, an unready pod ends only as the lowest unready
+/// one. Only pods that run on a reachable node count, so that one that cannot start holds up no scale-down.
+fn waits_to_end<'v>(view: &View, spec: &StatefulSetSpec, slots: impl Iterator<Item = &'v SlotView>) -> Option<u32> {
+    let is_unready = |slot: &&SlotView| {
+        let pod = slot.pod.as_ref().filter(|pod| pod.has_running_container() && !view.is_lost(&pod.node));
+        pod.is_some_and(|pod| !view.is_ready(pod))
+    };
+    let surplus: Vec<&SlotView> =
+        slots.filter(|slot| spec.is_ordered && !spec.ordinals().contains(&slot.number)).collect();
+    let highest = surplus.iter().copied().max_by_key(|slot| slot.number).filter(is_unready)?.number;
+    surplus.iter().any(|slot| slot.number < highest && is_unready(slot)).then_some(highest)
+}
+
 impl<'v> StatefulSet<'v> {
     /// Starts the desired pods, lowest first; if ordered, stops at the first unready one. Returns whether all are ready.
     fn fill(&self, builder: &mut PlanBuilder<'v>) -> bool {
@@ -187,6 +200,9 @@ impl<'v> StatefulSet<'v> {
     fn shrink(&self, builder: &mut PlanBuilder<'v>) {
         let wanted = self.spec.ordinals();
         if self.spec.is_ordered && self.lingering.iter().any(|ordinal| !wanted.contains(ordinal)) {
+            return;
+        }
+        if waits_to_end(builder.view, self.spec, self.places.values().map(|(_, slot)| *slot)).is_some() {
             return;
         }
         let surplus = self.places.iter().rev().filter(|(ordinal, _)| !wanted.contains(*ordinal));

@@ -2,7 +2,7 @@
 
 use skein_model::objects::partition::PartitionPolicy;
 
-use super::{StatefulSetSpec, lingering};
+use super::{StatefulSetSpec, lingering, waits_to_end};
 use crate::controllers::explain::readiness;
 use crate::view::{SlotView, View, WorkloadView};
 
@@ -10,6 +10,9 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     let Some(spec) = workload.spec.of_kind::<StatefulSetSpec>() else { return Vec::new() };
     let mut sentences = vec![readiness(view, workload)];
     let name = |ordinal: u32| format!("{}-{ordinal}", workload.key.name());
+    if let Some(ordinal) = waits_to_end(view, spec, workload.sets.iter().flat_map(|set| &set.slots)) {
+        sentences.push(format!("{} ends once it is ready, or the pods below it are (podManagementPolicy: OrderedReady); delete it to go on.", name(ordinal)));
+    }
     let slot = |ordinal: u32| {
         let mut slots = workload.sets.iter().flat_map(|set| &set.slots);
         slots.find(|slot| slot.number == ordinal)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_model::slot::{Placement, place};
-use skein_model::status::Phase;
+use skein_model::status::{ContainerPhase, ContainerStatus, Phase};
 
 use super::world::{World, deployment};
 use crate::controllers::explain_workload;
@@ -168,4 +168,19 @@ fn a_pod_that_has_failed_is_made_again_under_its_name() {
     world.settle();
     assert_eq!(world.names(), ["db-0", "db-1", "db-2"]);
     assert!(world.pods().iter().all(|(_, pod)| pod.uid != failed.uid));
+}
+
+#[test]
+fn scaling_down_halts_at_an_unready_pod_above_another() {
+    let (mut world, key) = running(json!({}));
+    for (slot, pod) in world.pods() {
+        let state = ContainerPhase::Running { started_at_ms: 1 };
+        world.report_container(&slot, &pod, ContainerStatus { state, ..ContainerStatus::default() });
+    }
+    world.edit(&key, &[Edit::set("spec.replicas", Scalar::Int(0))]);
+    world.settle();
+    assert_eq!(world.names().len(), 3);
+    assert!(explain_workload(&world.view(), &key).concat().contains("db-2 ends once it is ready"));
+    world.live(|_| true);
+    assert!(world.names().is_empty());
 }
