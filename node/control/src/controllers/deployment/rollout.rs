@@ -13,7 +13,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_model::objects::workload::DeploymentSpec;
 
 use super::super::builder::PlanBuilder;
-use super::Deployment;
+use super::{Deployment, new_slots};
 use crate::view::{Availability, PodSetView, PodView, SlotView, View};
 
 /// How long a surplus slot waits for a remaining one to become available, counted from the latter's placement.
@@ -99,8 +99,12 @@ pub(super) fn roll<'v>(
     }
     let key = current.map_or(deployment.current, |set| &set.key);
     let total = tally.total();
+    // A rollout by itself never goes below the floor, so this one was scaled up.
+    if total < floor && tally.unavailable_of(key) > 0 {
+        grow_old(builder, deployment, key, replicas + surge, tally);
+    }
     let missing = replicas.saturating_sub(tally.slots_of(key));
-    let grow = missing.min((replicas + surge).saturating_sub(total));
+    let grow = missing.min((replicas + surge).saturating_sub(tally.total()));
     // The scale-down budget. As in Kubernetes, unavailable new pods do not count, so a template that never gets ready removes at most
     // maxUnavailable old pods.
     let mut budget = total.saturating_sub(floor + tally.unavailable_of(key));
@@ -116,6 +120,25 @@ pub(super) fn roll<'v>(
         }
     }
     tally.grow(key, grow)
+}
+
+/// Gives the old ReplicaSets their share of `most` slots, so that the load which a scale-up answers does not all go to a template
+/// that has yet to work.
+fn grow_old<'v>(
+    builder: &mut PlanBuilder<'v>,
+    deployment: Deployment<'v>,
+    current: &ObjectKey,
+    most: usize,
+    tally: &mut Tally,
+) {
+    let (total, data_nodes) = (tally.total(), deployment.spec.data_nodes.as_ref());
+    for set in deployment.replica_sets.iter().filter(|set| set.key != *current) {
+        // One whose own pods do not all work is no safer.
+        let slots = if tally.unavailable_of(&set.key) == 0 { set.slots.len() } else { 0 };
+        let share = (slots * most + total / 2) / total;
+        let count = tally.grow(&set.key, share.saturating_sub(slots).min(most.saturating_sub(tally.total())));
+        new_slots(builder, deployment.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, count);
+    }
 }
 
 /// Recreate: all old pods end, then the new ones start.

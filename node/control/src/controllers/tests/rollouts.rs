@@ -383,3 +383,20 @@ fn where_no_pod_need_serve_none_runs_on() {
         assert!(may_stop(&world.store, &Bids::default(), &slot, |_, _| false));
     }
 }
+
+#[test]
+fn a_stalled_rollout_is_scaled_up_in_proportion() {
+    let mut world = World::new(3);
+    let bounds = json!({"spec": {"strategy": {"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}});
+    let key = world.create_in("Deployment.apps", "web", &deployment(10, "web:1", bounds.clone()));
+    world.settle_running();
+    world.apply(&key, &deployment(10, "broken:1", bounds));
+    world.settle();
+    scale(&mut world, &key, 30);
+    world.settle();
+    let view = world.view();
+    let mut sets: Vec<(u64, usize)> =
+        view.workloads[0].sets.iter().map(|set| (set.spec.revision, set.slots.len())).collect();
+    sets.sort_unstable();
+    assert_eq!(sets, [(1, 20), (2, 13)]);
+}
