@@ -1,9 +1,10 @@
 //! Standalone ReplicaSets: one slot per replica.
 
+use serde_json::json;
 use skein_model::objects::REPLICA_SET_KIND;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::PodSetSpec;
-use skein_model::rendered::generation;
+use skein_model::rendered::{generation, time};
 
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
@@ -67,5 +68,15 @@ pub fn status(input: &StatusInput<'_>) -> Status {
         fields.insert("fullyLabeledReplicas".into(), count.replicas.into());
     }
     let Count { progress_ms, due_ms, .. } = count;
+    if let Some(message) = input.observed.over_quota(object.key()) {
+        let failure = json!({
+            "type": "ReplicaFailure",
+            "status": "True",
+            "reason": "FailedCreate",
+            "message": message,
+            "lastTransitionTime": time(progress_ms),
+        });
+        fields.insert("conditions".into(), json!([failure]));
+    }
     Status { fields, newest_ms: progress_ms, due_ms, ..Status::default() }
 }

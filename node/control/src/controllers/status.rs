@@ -33,6 +33,8 @@ pub trait Observed {
     fn children(&self) -> Vec<&Arc<ObjectState>>;
     /// Whether pods of a set find no node that has their ports free.
     fn lack_ports(&self, set: &ObjectKey) -> bool;
+    /// Why a quota holds back pods of a set, if one does.
+    fn over_quota(&self, set: &ObjectKey) -> Option<String>;
     /// Why a set's pods are not in the desired state; empty if unknown.
     fn why(&self, set: &ObjectKey) -> String;
 }
@@ -88,7 +90,7 @@ impl Count {
     }
 
     /// Counts others too.
-    pub(crate) fn add(&mut self, other: Count) {
+    pub fn add(&mut self, other: Count) {
         self.replicas += other.replicas;
         self.ready += other.ready;
         self.available += other.available;

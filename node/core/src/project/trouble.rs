@@ -191,6 +191,15 @@ impl Troubles {
         self.pods.iter().any(|(slot, trouble)| slot.is_within(set) && trouble.cause.is_ports())
     }
 
+    /// Why a quota holds back pods of a ReplicaSet, if one does.
+    pub(crate) fn over_quota(&self, set: &ObjectKey) -> Option<String> {
+        let causes = self.pods.iter().filter(|(slot, _)| slot.is_within(set)).map(|(_, trouble)| &trouble.cause);
+        let mut messages = causes.filter(|cause| cause.reason == cause::FAILED_SCHEDULING).map(|cause| &cause.message);
+        messages
+            .find(|message| ["exceeded quota: ", "failed quota: "].iter().any(|words| message.contains(words)))
+            .cloned()
+    }
+
     /// Why a ReplicaSet's pods are not in the desired state; empty if unknown.
     pub(crate) fn why(&self, set: &ObjectKey) -> String {
         let first = self.pods.iter().find(|(slot, _)| slot.is_within(set));

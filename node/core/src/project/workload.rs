@@ -61,6 +61,10 @@ impl Observed for Indexed<'_> {
         self.troubles.lack_ports(set)
     }
 
+    fn over_quota(&self, set: &ObjectKey) -> Option<String> {
+        self.troubles.over_quota(set)
+    }
+
     fn why(&self, set: &ObjectKey) -> String {
         self.troubles.why(set)
     }
@@ -222,6 +226,10 @@ impl Facts {
         let mut template = spec.get("template").cloned().unwrap_or_default();
         if let Some(template) = template.as_object_mut() {
             template.insert("$patch".into(), "replace".into());
+            // kubectl before 1.34 compares these bytes with its own encoding of the template, which has this field.
+            if let Some(Value::Object(metadata)) = template.get_mut("metadata") {
+                metadata.insert("creationTimestamp".into(), Value::Null);
+            }
         }
         fields.insert("data".into(), json!({"spec": {"template": template}}));
         fields.insert("revision".into(), PodSetSpec::of(object).revision.into());

@@ -283,3 +283,17 @@ fn a_replication_controller_owns_and_counts_its_pods() {
     let pod = rig.pod(&slot(&key, 0), &write);
     assert_eq!(rig.see(&pod).unwrap()["metadata"]["ownerReferences"][0]["kind"], kind);
 }
+
+#[test]
+fn a_replica_set_says_that_a_quota_holds_back_its_pod() {
+    let mut rig = Rig::new(1);
+    let key = namespace().child(&Kind::new("ReplicaSet.apps"), "web", 1);
+    rig.put(&key, &json!({"spec": {"replicas": 1, "template": template("web:1")}}));
+    rig.place(0, &slot(&key, 0), None);
+    let waiting = vec![(slot(&key, 0).to_string(), "exceeded quota: few".to_owned())];
+    rig.report(0, "scheduling", &postcard::to_stdvec(&waiting).unwrap());
+    let shown = rig.see(&api("ReplicaSet.apps", "web")).unwrap();
+    assert_eq!(at(&shown, "/status/conditions/0/type"), "ReplicaFailure");
+    rig.delete(0, &slot(&key, 0));
+    assert_eq!(rig.see(&api("ReplicaSet.apps", "web")).unwrap()["status"].get("conditions"), None);
+}
