@@ -8,7 +8,7 @@ use skein_crdt_state::{Edit, NameKey, Operation};
 use skein_kube::admission::Prepared;
 use skein_kube::resource::{
     CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, ENDPOINT_SLICES, ENDPOINTS, PERSISTENT_VOLUMES,
-    PRIORITY_CLASSES, Resource, SERVICE_ACCOUNTS, SERVICES, STORAGE_CLASSES, VOLUME_SNAPSHOT_CLASSES,
+    PRIORITY_CLASSES, ROLES, Resource, SERVICE_ACCOUNTS, SERVICES, STORAGE_CLASSES, VOLUME_SNAPSHOT_CLASSES,
 };
 use skein_kube::status::Status;
 use skein_model::objects::persistent_volume::PersistentVolume;
@@ -21,11 +21,12 @@ use super::shell::Shell;
 use super::write::{After, dry_update, edits, owner, send_as};
 
 /// The kinds of such objects.
-const DERIVED: [&Resource; 11] = [
+const DERIVED: [&Resource; 12] = [
     &SERVICE_ACCOUNTS,
     &CONFIG_MAPS,
     &CLUSTER_ROLES,
     &CLUSTER_ROLE_BINDINGS,
+    &ROLES,
     &SERVICES,
     &ENDPOINTS,
     &ENDPOINT_SLICES,
@@ -76,6 +77,8 @@ pub(super) fn why_recreated(resource: &Resource) -> &'static str {
         "it leads to the API of this cluster"
     } else if *resource == ENDPOINTS || *resource == ENDPOINT_SLICES {
         "it follows from a Service"
+    } else if *resource == ROLES {
+        "it is built in"
     } else {
         "every namespace gets one"
     }

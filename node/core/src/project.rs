@@ -29,6 +29,7 @@ mod node;
 mod pod;
 mod pod_status;
 mod quotas;
+mod roles;
 mod stored;
 mod trouble;
 mod volumes;
@@ -128,7 +129,7 @@ struct Made {
 }
 
 impl Projection {
-    /// An empty projection. `built_in` are cluster-scoped objects, shown unless a stored one has the same name.
+    /// An empty projection. `built_in` are shown unless a stored one has the same name.
     #[must_use]
     pub fn with_built_in(built_in: Vec<Value>) -> Self {
         Projection { built_in, ..Projection::default() }
@@ -221,6 +222,7 @@ impl Projection {
         }
         self.show_network(sources, &mut before);
         self.show_quotas(sources, &mut before);
+        self.show_roles(sources, &mut before);
         self.note_managers(sources.store, &before);
         self.changes_since(before)
     }

@@ -1,7 +1,7 @@
-//! Built-in cluster-scoped objects: the roles of `authorize`, the classes of volumes and snapshots, and the system PriorityClasses.
+//! Built-in objects: the roles of `authorize`, the classes of volumes and snapshots, and the system PriorityClasses.
 
 use serde_json::{Value, json};
-use skein_values::copies;
+use skein_values::{copies, kind};
 
 use crate::authorize;
 
@@ -14,9 +14,23 @@ pub(crate) const SYSTEM_PRIORITIES: [(&str, i64); 2] =
 pub fn all() -> Vec<Value> {
     authorize::built_in::all()
         .into_iter()
-        .chain([storage_class(), copies_class(), snapshot_class()])
+        .chain([client_ca_reader(), storage_class(), copies_class(), snapshot_class()])
         .chain(SYSTEM_PRIORITIES.map(priority_class))
         .collect()
+}
+
+fn client_ca_reader() -> Value {
+    json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": "Role",
+        "metadata": {"name": kind::CLIENT_CA_READER, "namespace": kind::SYSTEM_NAMESPACE},
+        "rules": [{
+            "verbs": ["get", "list", "watch"],
+            "apiGroups": [""],
+            "resources": ["configmaps"],
+            "resourceNames": [kind::CLIENT_CA_NAME],
+        }],
+    })
 }
 
 fn priority_class((name, value): (&str, i64)) -> Value {

@@ -83,3 +83,7 @@ pub const SERVED_GROUPS: [&str; 17] = [
 pub const SYSTEM_NAMESPACE: &str = "kube-system";
 /// The namespaces that cannot be deleted.
 pub const IMMORTAL_NAMESPACES: [&str; 2] = ["default", SYSTEM_NAMESPACE];
+/// The ConfigMap in [`SYSTEM_NAMESPACE`] with the authority of clients' certificates.
+pub const CLIENT_CA_NAME: &str = "extension-apiserver-authentication";
+/// The Role there that may read it.
+pub const CLIENT_CA_READER: &str = "extension-apiserver-authentication-reader";

@@ -50,8 +50,13 @@ const DERIVED_KINDS: [&str; 10] = [
     kind::VOLUME_KIND,
 ];
 /// The other objects that do, by kind and name.
-const DERIVED_OBJECTS: [(&str, &str); 3] =
-    [(kind::ACCOUNT_KIND, account::DEFAULT_ACCOUNT), ("ConfigMap", ROOT_CA_NAME), (kind::SERVICE_KIND, "kubernetes")];
+const DERIVED_OBJECTS: [(&str, &str); 5] = [
+    (kind::ACCOUNT_KIND, account::DEFAULT_ACCOUNT),
+    ("ConfigMap", ROOT_CA_NAME),
+    ("ConfigMap", kind::CLIENT_CA_NAME),
+    ("Role.rbac.authorization.k8s.io", kind::CLIENT_CA_READER),
+    (kind::SERVICE_KIND, "kubernetes"),
+];
 
 /// Whether an owner is a deleted incarnation of an object in the dependent's namespace, or in none.
 fn is_known_dead(owner: &OwnerReference, store: &Store, dependent: &ObjectKey) -> bool {

@@ -5,7 +5,7 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
 use skein_model::objects::account::{ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use skein_model::objects::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME, STATEFUL_SET_KIND};
 use skein_model::rendered::{SHOWN_NAME_LEAF, api_names, generation, time};
-use skein_values::kind::{ADMISSION_POLICY_KIND, SIGNING_REQUEST_KIND};
+use skein_values::kind::{ADMISSION_POLICY_KIND, CLIENT_CA_NAME, SIGNING_REQUEST_KIND};
 
 use super::facts::Facts;
 use super::node::NODE_KIND;
@@ -24,7 +24,9 @@ impl Facts {
         let (cluster, ca) = (sources.store.cluster(), sources.ca_certificate);
         let root = (!ca.is_empty()).then(|| root_certificate(namespace, &cluster, ca));
         let api = network::api_service(sources.store, namespace);
-        [Some(default_account(namespace, &cluster)), root, api].into_iter().flatten().collect()
+        let clients =
+            (!ca.is_empty() && key.name() == SYSTEM_NAMESPACE).then(|| client_authority(namespace, &cluster, ca));
+        [Some(default_account(namespace, &cluster)), root, clients, api].into_iter().flatten().collect()
     }
 
     /// Any stored object that no other unit shows.
@@ -145,6 +147,13 @@ pub(super) fn root_certificate(namespace: &ObjectState, cluster: &ClusterId, ca_
     made
 }
 
+/// Tells servers that extend the API by which authority to verify their clients.
+fn client_authority(namespace: &ObjectState, cluster: &ClusterId, ca_certificate: &str) -> Made {
+    let mut made = given(namespace, cluster, "ConfigMap", CLIENT_CA_NAME);
+    made.value["data"] = json!({"client-ca-file": ca_certificate});
+    made
+}
+
 /// The uid of a namespace's derived object, distinct from that of a stored replacement.
 pub(crate) fn given_uid(namespace: &ObjectKey, kind_name: &str, name: &str, cluster: &ClusterId) -> String {
     namespace.child(&Kind::new(&format!("Derived{kind_name}")), name, 1).uid(cluster).to_string()
@@ -202,7 +211,11 @@ fn built_in_object(namespace: &ObjectState, cluster: &ClusterId, object: &Value)
     value["metadata"]["uid"] = namespace.key().child(&kind, name, 1).uid(cluster).to_string().into();
     value["metadata"]["creationTimestamp"] = time(born);
     Some(Made {
-        object: ApiRef { kind, namespace: "".into(), name: name.into() },
+        object: ApiRef {
+            kind,
+            namespace: object["metadata"]["namespace"].as_str().unwrap_or("").into(),
+            name: name.into(),
+        },
         value,
         key: None,
         heads: Vec::new(),

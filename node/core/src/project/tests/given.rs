@@ -82,3 +82,30 @@ fn pods_follow_their_accounts_settings() {
     let shown = rig.see(&name).unwrap();
     assert!(token_volume(&shown).is_some() && at(&shown, "/spec/imagePullSecrets").is_null());
 }
+
+#[test]
+fn an_aggregated_role_shows_the_rules_of_its_parts_while_they_exist() {
+    let mut rig = Rig::new(1);
+    let kind = Kind::new("ClusterRole.rbac.authorization.k8s.io");
+    let [all, some, part] = ["all", "some", "part"].map(|name| ObjectKey::root(&kind, name, 1));
+    let of = |label: &str| json!({"clusterRoleSelectors": [{"matchLabels": {"in": label}}]});
+    rig.put(&all, &json!({"aggregationRule": of("all")}));
+    rig.put(&some, &json!({"metadata": {"labels": {"in": "all"}}, "aggregationRule": of("some")}));
+    let api = ApiRef { kind: kind.clone(), namespace: "".into(), name: "all".into() };
+    assert_eq!(rig.see(&api).unwrap()["rules"], json!([]));
+    let rules = json!([{"verbs": ["get"]}]);
+    rig.put(&part, &json!({"metadata": {"labels": {"in": "some"}}, "rules": rules}));
+    assert_eq!(rig.see(&api).unwrap()["rules"], rules);
+    rig.delete(0, &part);
+    assert_eq!(rig.see(&api).unwrap()["rules"], json!([]));
+}
+
+#[test]
+fn the_system_namespace_names_the_authority_of_clients() {
+    let mut rig = Rig::new(1);
+    rig.put(&ObjectKey::root(&Kind::new("Namespace"), "kube-system", 1), &json!({"spec": {}}));
+    let elsewhere = api("ConfigMap", "extension-apiserver-authentication");
+    assert_eq!(rig.see(&elsewhere), None);
+    let shown = rig.see(&ApiRef { namespace: "kube-system".into(), ..elsewhere }).unwrap();
+    assert_eq!(shown["data"]["client-ca-file"], CERTIFICATE);
+}
