@@ -10,6 +10,7 @@ use skein_crdt_state::{ClusterId, NameKey, ObjectKey, WriteId};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::devices::Offer;
 use skein_model::objects::needs::PodNeeds;
+use skein_model::objects::owner::Ownership;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::terminating::{Deletion, DeletionStep};
@@ -23,6 +24,7 @@ use crate::controllers::WorkloadKind;
 use crate::view::images::Images;
 use crate::view::used::Used;
 
+mod adoption;
 mod build;
 mod cache;
 mod changes;
@@ -36,6 +38,7 @@ pub mod used;
 mod volumes;
 mod workloads;
 
+pub use adoption::Adoptions;
 pub use cache::ViewCache;
 pub use policies::Policies;
 pub use volumes::{VolumeClaimView, VolumeClaims};
@@ -104,6 +107,8 @@ pub struct View {
     pub workloads: Vec<Arc<WorkloadView>>,
     /// Workloads controlled by other workloads, by controller key.
     pub made: BTreeMap<ObjectKey, Vec<Arc<WorkloadView>>>,
+    /// The ownerless pods that workloads adopt. Adopted ReplicaSets are in `made`.
+    pub adoptions: Adoptions,
     /// The PersistentVolumeClaims.
     pub volume_claims: VolumeClaims,
     /// Scheduler inputs other than nodes and pods.
@@ -261,6 +266,8 @@ pub struct OwnerlessPodView {
     pub key: ObjectKey,
     /// Its scheduling requirements.
     pub needs: Arc<PodNeeds>,
+    /// Its labels and owners.
+    pub ownership: Arc<Ownership>,
     /// Whether it has finalizers.
     pub has_finalizers: bool,
     /// How far its deletion is.

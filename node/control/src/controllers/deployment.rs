@@ -4,6 +4,7 @@
 //! slots that the next plan counts, and each deletion is checked against the availability of all ReplicaSets.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::NodeId;
@@ -19,7 +20,7 @@ use super::builder::{PendingPod, PlanBuilder, Target};
 use super::history::{self, History};
 use super::kind::WorkloadKind;
 use super::refill;
-use crate::view::{PodSetView, WorkloadView};
+use crate::view::{PodSetView, SlotView, WorkloadView};
 
 mod explain;
 mod replica_set;
@@ -53,13 +54,36 @@ struct Deployment<'v> {
     /// The key of the current template's ReplicaSet, which may not exist yet.
     current: &'v ObjectKey,
     replica_sets: &'v [PodSetView],
+    /// The workloads that name it as their controller.
+    made: &'v [Arc<WorkloadView>],
 }
 
 impl<'v> Deployment<'v> {
     /// `None` for other kinds.
     fn of(workload: &'v WorkloadView) -> Option<Self> {
         let spec = workload.spec.of_kind::<DeploymentSpec>()?;
-        Some(Deployment { key: &workload.key, spec, current: &workload.current, replica_sets: &workload.sets })
+        Some(Deployment {
+            key: &workload.key,
+            spec,
+            current: &workload.current,
+            replica_sets: &workload.sets,
+            made: &[],
+        })
+    }
+
+    /// The ReplicaSets that it has adopted. They are only ever scaled down.
+    fn adopted(self) -> impl Iterator<Item = &'v PodSetView> {
+        self.made.iter().filter(|made| made.kind.name == REPLICA_SET_KIND).flat_map(|made| &made.sets)
+    }
+
+    /// Its own ReplicaSets and the adopted ones.
+    fn all_sets(self) -> impl Iterator<Item = &'v PodSetView> {
+        self.replica_sets.iter().chain(self.adopted())
+    }
+
+    /// How long a slot's pod must be ready. An adopted one was started without that demand.
+    fn min_ready_seconds(self, slot: &SlotView) -> u32 {
+        if slot.key.is_within(self.key) { self.spec.min_ready_seconds } else { 0 }
     }
 }
 
@@ -73,6 +97,8 @@ fn awaits_ends(workload: &WorkloadView) -> bool {
 
 fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
     let Some(deployment) = Deployment::of(workload) else { return };
+    let view = builder.view;
+    let deployment = Deployment { made: view.made_by(deployment.key), ..deployment };
     let spec = deployment.spec;
     if spec.terminating {
         // `garbage` deletes it once its ReplicaSets and their pods are gone.
@@ -99,6 +125,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
     } else if spec.strategy != Strategy::Recreate {
         grow = rollout::roll(builder, deployment, current, &mut tally);
     }
+    rollout::scale_adopted(builder, deployment, &tally);
     rollout::wait_for_min_ready(builder, deployment);
     // An unfinished rollout may be rolled back, so a paused Deployment prunes nothing.
     let limit = (!spec.paused).then_some(spec.revision_history_limit);

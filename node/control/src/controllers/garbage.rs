@@ -9,7 +9,7 @@ use super::builder::{PendingPod, PlanBuilder, Target, set_text};
 use super::refill::{Condition, evicted_by_taint};
 use crate::view::{OwnerlessPodView, View};
 
-/// Deletes objects whose owners are gone.
+/// Deletes objects whose owners are gone, and writes adoptions.
 pub(super) fn collect(builder: &mut PlanBuilder<'_>) {
     let view = builder.view;
     if let Some(at) = view.next_orphan {
@@ -18,6 +18,8 @@ pub(super) fn collect(builder: &mut PlanBuilder<'_>) {
     for (key, step) in view.orphans.iter().chain(view.terminating.iter().filter(|(key, _)| !has_pods(view, key))) {
         builder.delete(key, step.clone());
     }
+    let edits = view.adoptions.edits.iter().cloned();
+    builder.objects.extend(edits.map(|(key, edits)| Step::Edit { key, edits }));
 }
 
 /// Whether a workload still has pod sets, pods, or pods known to be terminating.

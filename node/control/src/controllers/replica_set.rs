@@ -1,6 +1,7 @@
 //! Standalone ReplicaSets: one slot per replica.
 
 use serde_json::json;
+use skein_crdt_state::ObjectKey;
 use skein_model::objects::REPLICA_SET_KIND;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::PodSetSpec;
@@ -50,11 +51,30 @@ pub(super) fn reconcile<'v>(
     for slot in set.slots.iter().rev().take(set.slots.len().saturating_sub(wanted)) {
         builder.end_slot(slot, set, &set.key);
     }
-    let missing = if valid { wanted.saturating_sub(set.slots.len()) } else { 0 };
+    let vacant = wanted.saturating_sub(set.slots.len());
+    let adopted = keep_adopted(builder, &set.key, vacant);
+    let missing = if valid { vacant - adopted } else { 0 };
     let data_nodes = set.spec.data_nodes.as_ref();
     refill::note_data(builder, &set.key, data_nodes, &[set]);
     refill::workload(builder, &set.key, set.spec.partition, data_nodes, &[set], missing > 0);
     new_slots(builder, &set.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
+}
+
+/// Keeps up to `vacant` adopted pods in place of slots, and deletes the others. Returns how many it keeps. One that has ended or whose
+/// node is lost does not count, so a slot replaces it.
+fn keep_adopted(builder: &mut PlanBuilder<'_>, set: &ObjectKey, vacant: usize) -> usize {
+    let view = builder.view;
+    let adopted = view.adoptions.pods.get(set).into_iter().flatten();
+    let mut kept = 0;
+    for solo in adopted.filter(|solo| solo.pod.as_ref().is_none_or(|pod| !pod.has_ended() && !view.is_lost(&pod.node)))
+    {
+        if kept < vacant {
+            kept += 1;
+        } else {
+            builder.delete(&solo.key, solo.deletion.request(None, view.now.wall_ms));
+        }
+    }
+    kept
 }
 
 /// The status of a ReplicaSet, standalone or owned by a Deployment.

@@ -129,6 +129,10 @@ impl IdleWorkloads {
         workload: &Arc<WorkloadView>,
         plan: impl FnOnce(&mut PlanBuilder<'v>),
     ) {
+        if builder.view.adoptions.pods.contains_key(&workload.key) {
+            self.0.remove(&workload.key);
+            return plan(builder);
+        }
         let now = builder.view.now.mono;
         let holds = |until: Option<Instant>| until.is_none_or(|until| until > now);
         let made = builder.view.made_by(&workload.key);

@@ -77,6 +77,7 @@ fn view(nodes: impl IntoIterator<Item = NodeView>) -> View {
         terminating: Vec::new(),
         next_orphan: None,
         made: BTreeMap::new(),
+        adoptions: Default::default(),
         volume_claims: Arc::default(),
         policies: Policies::default(),
     }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use skein_crdt_state::{ObjectKey, Store};
 use skein_gossip::{NodeId, Now};
 
-use super::{Component, View, ViewCache, WorkloadView, lingering, nodes, owners, volumes, workloads};
+use super::{
+    Adoptions, Component, View, ViewCache, WorkloadView, adoption, lingering, nodes, owners, volumes, workloads,
+};
 
 impl View {
     /// Takes a snapshot.
@@ -46,6 +48,7 @@ impl View {
             stale_nodes: cache.stale_nodes.clone(),
             made: made(store, cache, &workloads),
             workloads,
+            adoptions: Adoptions::default(),
             volume_claims: cache.volume_claims.clone(),
             policies: cache.policies.clone(),
             pods: cache.pods.views(),
@@ -54,6 +57,7 @@ impl View {
             terminating: Vec::new(),
             next_orphan: None,
         };
+        adoption::assign(store, cache, &mut view);
         view.lingering = lingering::slots(store, &view, &mut cache.pod_reports, &changes);
         let found = owners::orphans(store, now, cache, &changes, &view);
         (view.orphans, view.terminating, view.next_orphan) = (found.orphans, found.terminating, found.next);

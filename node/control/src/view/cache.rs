@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use skein_crdt_state::{ClusterId, ObjectKey, ObjectState, Report, Sequence, Store, StoreChange, WriteId};
 use skein_gossip::{Instant, NodeId};
 use skein_model::objects::needs::PodNeeds;
+use skein_model::objects::owner::Ownership;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::workload::PodSetSpec;
@@ -73,7 +74,7 @@ pub(super) enum Parsed {
     Workload(Spec, Option<Arc<PodSetSpec>>),
     PodSet(Arc<PodSetSpec>),
     Slot(Arc<[Value]>, Option<Arc<Past>>),
-    Pod(Arc<PodNeeds>, Arc<[Value]>),
+    Pod(Arc<PodNeeds>, Arc<[Value]>, Arc<Ownership>),
 }
 
 /// Cached state of a node.

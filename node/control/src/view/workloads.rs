@@ -9,6 +9,7 @@ use skein_model::copies::has_copied_claims;
 use skein_model::objects::POD_KIND;
 use skein_model::objects::inter_pod::INDEX_MARK;
 use skein_model::objects::needs::{PodNeeds, text_map};
+use skein_model::objects::owner::Ownership;
 use skein_model::objects::terminating::{Deletion, has_finalizers};
 use skein_model::objects::volume_claim::has_network_claims;
 use skein_model::objects::workload::PodSetSpec;
@@ -201,14 +202,16 @@ impl WorkloadRefresh<'_> {
 
     fn solo(&mut self, object: &ObjectState) -> Option<OwnerlessPodView> {
         let parse = |state: &ObjectState| {
-            let needs = PodNeeds::of_pod(&state.to_json(), state.key().namespace().unwrap_or_default());
-            Parsed::Pod(needs.into(), slot::values(state).into())
+            let json = state.to_json();
+            let needs = PodNeeds::of_pod(&json, state.key().namespace().unwrap_or_default());
+            Parsed::Pod(needs.into(), slot::values(state).into(), Ownership::of(&json).into())
         };
-        let Parsed::Pod(needs, values) = self.parsed(object, parse) else { return None };
+        let Parsed::Pod(needs, values, ownership) = self.parsed(object, parse) else { return None };
         let pod = self.pod(object.key(), &values);
         Some(OwnerlessPodView {
             key: object.key().clone(),
             needs,
+            ownership,
             has_finalizers: has_finalizers(object),
             deletion: Deletion::of(object),
             born_ms: object.born().millis(),

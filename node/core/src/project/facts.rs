@@ -34,7 +34,7 @@ use super::makers::Makers;
 use super::node::{self, NODE_KIND};
 use super::pod::Template;
 use super::trouble::Trouble;
-use super::workload::Tally;
+use super::workload::{Summary, Tally};
 use super::{ApiRef, Made, Sources, Unit, event, metadata};
 
 /// What a Node object's `spec.providerID` starts with; the node's id follows.
@@ -59,6 +59,9 @@ pub(super) struct Facts {
     pub(super) sets_of: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// Non-pod objects created by workloads.
     pub(super) makers: Makers,
+    /// The pods without a slot that name a workload as their controller, and how they do.
+    pub(super) adopters: Makers,
+    pub(super) adopted: BTreeMap<ObjectKey, Summary>,
     /// How the pods do whose slots belong to one thing, such as a ReplicaSet.
     pub(super) tallies: BTreeMap<ObjectKey, Tally>,
     /// Pod problems, by slot.

@@ -39,6 +39,16 @@ impl Makers {
         touched.filter_map(|maker| store.current_incarnation(&maker)).map(Unit::Object).collect()
     }
 
+    /// The creator of an object.
+    pub(super) fn of(&self, store: &Store, key: &ObjectKey) -> Option<Unit> {
+        store.current_incarnation(self.of.get(key)?).map(Unit::Object)
+    }
+
+    /// Whether an object names a creator, even one that has not arrived.
+    pub(super) fn knows(&self, key: &ObjectKey) -> bool {
+        self.of.contains_key(key)
+    }
+
     /// The objects that a workload created and controls.
     pub(super) fn made_by<'a>(
         &'a self,

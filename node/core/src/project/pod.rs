@@ -110,7 +110,7 @@ impl Facts {
         let summary = live.as_ref().map(|object| self.summary(object, wanted));
         let (pod_events, trouble) = self.problem_events(sources, slot, live.as_deref(), wanted);
         self.set_nodes_of(slot, nodes);
-        self.set_summary(slot, summary, open);
+        self.set_summary(sources.store, slot, summary, open);
         self.set_trouble(slot, trouble, open);
         self.budgets.pod(slot, shown, open);
         let made = made.into_iter().zip(hidden).filter(|(_, is_hidden)| !is_hidden).map(|(made, _)| made);
@@ -352,7 +352,13 @@ impl Facts {
         }
     }
 
-    fn set_summary(&mut self, slot: &ObjectKey, summary: Option<Summary>, open: &mut BTreeSet<Unit>) {
+    fn set_summary(&mut self, store: &Store, slot: &ObjectKey, summary: Option<Summary>, open: &mut BTreeSet<Unit>) {
+        if is_solo(slot) {
+            open.extend(self.adopters.learn(store, slot));
+            self.adopted.remove(slot);
+            let counted = summary.filter(|summary| summary.is_active && self.adopters.knows(slot));
+            self.adopted.extend(counted.map(|summary| (slot.clone(), summary)));
+        }
         let Some(set) = slot.owner().filter(|owner| WorkloadKind::has_slots(owner.kind())) else { return };
         let tally = self.tallies.entry(set.clone()).or_default();
         let news = tally.set(slot, summary);
@@ -360,6 +366,7 @@ impl Facts {
             self.tallies.remove(&set);
         }
         if news {
+            open.extend(self.makers.of(store, &set));
             open.extend(set.owner().filter(|owner| owner.namespace().is_some()).map(Unit::Object));
             open.insert(Unit::Object(set));
         }

@@ -13,7 +13,7 @@ use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::template::REVISION_LABEL;
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use skein_model::objects::workload::PodSetSpec;
-use skein_model::objects::{REPLICA_SET_KIND, REVISION_KIND};
+use skein_model::objects::{REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND, REVISION_KIND};
 use skein_model::slot::WORKLOAD_DEPTH;
 use skein_model::slot::past::Past;
 
@@ -42,7 +42,17 @@ impl Indexed<'_> {
 impl Observed for Indexed<'_> {
     fn count(&self, set: &ObjectKey, min_ready_s: u32) -> Count {
         let tally = self.facts.tallies.get(set);
-        tally.map_or_else(Count::default, |tally| tally.count(min_ready_s, self.sources.wall_ms))
+        let mut count = tally.map_or_else(Count::default, |tally| tally.count(min_ready_s, self.sources.wall_ms));
+        if matches!(set.kind().as_str(), REPLICA_SET_KIND | REPLICATION_CONTROLLER_KIND)
+            && !self.facts.adopted.is_empty()
+        {
+            let mut adopted = Tally::default();
+            for pod in self.facts.adopters.made_by(self.sources.store, set) {
+                adopted.set(pod.key(), self.facts.adopted.get(pod.key()).copied());
+            }
+            count.add(adopted.count(min_ready_s, self.sources.wall_ms));
+        }
+        count
     }
 
     fn work(&self, set: &ObjectKey) -> Work {

@@ -1,9 +1,12 @@
 //! Parsed `metadata.ownerReferences`.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use serde_json::Value;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, Scalar};
+
+use super::needs::text_map;
 
 /// The field.
 pub const OWNERS_LEAF: &str = "metadata.ownerReferences";
@@ -21,6 +24,25 @@ pub struct OwnerReference {
     pub blocks: bool,
     /// Whether it is the object's controller.
     pub is_controller: bool,
+}
+
+/// What decides whether a workload adopts an object.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Ownership {
+    /// The object's labels.
+    pub labels: BTreeMap<String, String>,
+    /// Its owners.
+    pub owners: Vec<OwnerReference>,
+}
+
+impl Ownership {
+    /// Reads it from any object.
+    #[must_use]
+    pub fn of(object: &Value) -> Self {
+        let metadata = &object["metadata"];
+        let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
+        Ownership { labels: text_map(metadata.get("labels")), owners: owners.map(OwnerReference::read).collect() }
+    }
 }
 
 impl OwnerReference {

@@ -9,6 +9,7 @@ use skein_gossip::NodeId;
 use super::REPLICATION_CONTROLLER_KIND;
 use super::data::nodes_with_data;
 use super::needs::text_map;
+use super::owner::Ownership;
 use super::partition::{PARTITION_ANNOTATION, PartitionPolicy};
 use super::spec::WorkloadSpec;
 use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
@@ -221,6 +222,8 @@ pub struct PodSetSpec {
     pub selector: Selector,
     /// The template.
     pub template: PodTemplate,
+    /// Its own labels and owners.
+    pub ownership: Ownership,
     /// Its revision number; 0 if not assigned yet.
     pub revision: u64,
     /// Its creation time.
@@ -254,6 +257,7 @@ impl PodSetSpec {
             selector,
             revision: annotations.get(REVISION_ANNOTATION).and_then(|text| text.parse().ok()).unwrap_or(0),
             born: state.born(),
+            ownership: Ownership::of(&json),
             partition: policy(state, &annotations, &template),
             data_nodes: data_nodes(state, &annotations, &template),
             template,

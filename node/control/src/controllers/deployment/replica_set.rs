@@ -11,6 +11,8 @@ use super::{Deployment, SOURCE};
 
 /// Maximum number of fields listed when a template results from merging concurrent edits.
 const MAX_FIELDS_NAMED: usize = 5;
+/// The highest revision that is taken over from an adopted ReplicaSet. It leaves room to count on.
+const MAX_REVISION: u64 = 1 << 62;
 
 /// Makes the ReplicaSet of the Deployment's template. Its slots come in the same plan.
 pub(super) fn create(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>) {
@@ -37,7 +39,9 @@ pub(super) fn create(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>) 
     for labels in ["metadata.labels", "spec.template.metadata.labels", "spec.selector.matchLabels"] {
         set(labels, TEMPLATE_HASH_LABEL, &spec.template_hash);
     }
-    set("metadata.annotations", REVISION_ANNOTATION, &next_revision(deployment.replica_sets).to_string());
+    let after_adopted = deployment.adopted().map(|adopted| adopted.spec.revision.min(MAX_REVISION) + 1);
+    let revision = after_adopted.fold(next_revision(deployment.replica_sets), u64::max);
+    set("metadata.annotations", REVISION_ANNOTATION, &revision.to_string());
     if !spec.change_cause.is_empty() {
         set("metadata.annotations", CHANGE_CAUSE_ANNOTATION, &spec.change_cause);
     }

@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skein_crdt_state::ObjectKey;
+use skein_crdt_state::{Edit, ObjectKey, Scalar};
 use skein_gossip::Instant;
 use skein_gossip::injected::{self, Bug};
 use skein_model::objects::workload::DeploymentSpec;
 
+use super::super::Step;
 use super::super::builder::PlanBuilder;
 use super::{Deployment, new_slots};
 use crate::view::{Availability, PodSetView, PodView, SlotView, View};
@@ -30,9 +31,10 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn new(view: &View, deployment: Deployment<'_>) -> Self {
-        let seconds = deployment.spec.min_ready_seconds;
-        let available = |slot: &&SlotView| view.availability(slot.pod.as_ref(), seconds) == Availability::Yes;
-        let sets = || deployment.replica_sets.iter();
+        let available = |slot: &&SlotView| {
+            view.availability(slot.pod.as_ref(), deployment.min_ready_seconds(slot)) == Availability::Yes
+        };
+        let sets = || deployment.all_sets();
         Tally {
             slots: sets().map(|set| (set.key.clone(), (set.slots.len(), set.slots.len()))).collect(),
             available: sets().map(|set| (set.key.clone(), set.slots.iter().filter(available).count())).collect(),
@@ -69,7 +71,8 @@ impl Tally {
         slot: &'v SlotView,
     ) {
         let available = is_available(builder, deployment, slot);
-        if !builder.end_slot(slot, set, deployment.key) {
+        let workload = if set.key.is_within(deployment.key) { deployment.key } else { &set.key };
+        if !builder.end_slot(slot, set, workload) {
             return;
         }
         if let Some((_, to)) = self.slots.get_mut(&set.key) {
@@ -108,7 +111,7 @@ pub(super) fn roll<'v>(
     // The scale-down budget. As in Kubernetes, unavailable new pods do not count, so a template that never gets ready removes at most
     // maxUnavailable old pods.
     let mut budget = total.saturating_sub(floor + tally.unavailable_of(key));
-    let mut old: Vec<&PodSetView> = deployment.replica_sets.iter().filter(|set| set.key != *key).collect();
+    let mut old: Vec<&PodSetView> = deployment.all_sets().filter(|set| set.key != *key).collect();
     old.sort_by_key(|set| (set.spec.revision, set.spec.born, &set.key));
     for set in old {
         for slot in set.slots.iter().rev() {
@@ -153,7 +156,7 @@ pub(super) fn recreate<'v>(
     if let Some(current) = current {
         shrink(builder, deployment, current, replicas, 0, tally);
     }
-    let old: Vec<&PodSetView> = deployment.replica_sets.iter().filter(|set| set.key != *key).collect();
+    let old: Vec<&PodSetView> = deployment.all_sets().filter(|set| set.key != *key).collect();
     let mut ended = true;
     for set in old {
         for slot in set.slots.iter().rev() {
@@ -187,6 +190,17 @@ pub(super) fn hold<'v>(builder: &mut PlanBuilder<'v>, deployment: Deployment<'v>
     }
     let missing = replicas.saturating_sub(tally.total());
     tally.grow(&newest.key, missing)
+}
+
+/// An adopted ReplicaSet has a count of its own, and would make its ended slots again.
+pub(super) fn scale_adopted(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>, tally: &Tally) {
+    for set in deployment.adopted() {
+        let left = u32::try_from(tally.slots_of(&set.key)).unwrap_or(u32::MAX);
+        if left < set.spec.replicas {
+            let edits = vec![Edit::set("spec.replicas", Scalar::Int(left.into()))];
+            builder.objects.push(Step::Edit { key: set.key.clone(), edits });
+        }
+    }
 }
 
 /// The fallback when there is no current ReplicaSet: the newest with slots, else the newest.
@@ -229,7 +243,7 @@ fn bounds(spec: &DeploymentSpec) -> (usize, usize, usize) {
 }
 
 fn is_available(builder: &PlanBuilder<'_>, deployment: Deployment<'_>, slot: &SlotView) -> bool {
-    builder.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds) == Availability::Yes
+    builder.view.availability(slot.pod.as_ref(), deployment.min_ready_seconds(slot)) == Availability::Yes
 }
 
 /// Until when an unavailable pod is expected to become available.

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ObjectKey, ObjectState, Scalar};
 use skein_model::cause::PORTS_ARE_HELD;
+use skein_model::objects::REPLICA_SET_KIND;
 use skein_model::objects::workload::{DeploymentSpec, PodSetSpec, REVISION_ANNOTATION};
 use skein_model::rendered::{generation, time};
 
@@ -22,6 +23,9 @@ pub(super) fn status(input: &StatusInput<'_>) -> Status {
         if set.name() == current_name {
             (updated, current) = (count, store.object(set));
         }
+    }
+    for adopted in input.observed.children().iter().filter(|child| child.key().kind().as_str() == REPLICA_SET_KIND) {
+        all.add(input.observed.count(adopted.key(), 0));
     }
     // No old pod may stop before a new one is ready.
     let are_ports_held = spec.strategy.bounds(spec.replicas).1 == 0

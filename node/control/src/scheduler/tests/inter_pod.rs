@@ -106,6 +106,7 @@ fn view_of(nodes: &[NodeView], pods: &[On]) -> View {
             OwnerlessPodView {
                 key,
                 needs,
+                ownership: Arc::default(),
                 has_finalizers: false,
                 deletion: Default::default(),
                 born_ms: 0,

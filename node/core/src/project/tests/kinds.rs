@@ -297,3 +297,17 @@ fn a_replica_set_says_that_a_quota_holds_back_its_pod() {
     rig.delete(0, &slot(&key, 0));
     assert_eq!(rig.see(&api("ReplicaSet.apps", "web")).unwrap()["status"].get("conditions"), None);
 }
+
+#[test]
+fn a_replica_set_counts_the_pod_that_it_has_adopted() {
+    let mut rig = Rig::new(1);
+    let key = namespace().child(&Kind::new("ReplicaSet.apps"), "web", 1);
+    let (pod, mut object) = (namespace().child(&Kind::new("Pod"), "own", 1), template("web:1"));
+    object["metadata"]["ownerReferences"] = json!([skein_model::rendered::controller(&key, &rig.stores[0].cluster())]);
+    rig.put(&pod, &object);
+    rig.refresh(0);
+    rig.put(&key, &json!({"spec": {"replicas": 1, "template": template("web:1")}}));
+    assert_eq!(rig.see(&api("ReplicaSet.apps", "web")).unwrap()["status"]["replicas"], 1);
+    rig.delete(0, &pod);
+    assert_eq!(rig.see(&api("ReplicaSet.apps", "web")).unwrap()["status"]["replicas"], 0);
+}
