@@ -47,9 +47,12 @@ pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
         let named = lock(shell, target, &current, version)?;
         if is_declared_failed(&current, &written.status) {
             let options = DeleteOptions { dry_run: asked.write_options()?.dry_run, ..DeleteOptions::default() };
-            return remove::remove(shell, asked, target, &current, &options).await;
+            return Box::pin(remove::remove(shell, asked, target, &current, &options)).await;
         }
-        written.depends_on_old |= signing::admit(shell, asked, target, &current.value, &mut written.status).await?;
+        if signing::admit(shell, asked, target, &current.value, &mut written.status).await? {
+            // It was checked against this version, and pruning could take back a decision.
+            (written.depends_on_old, written.applied) = (true, None);
+        }
         let retries = written.depends_on_old && named.is_none() && race < RACES_LIMIT;
         let if_heads = if written.depends_on_old { Some(current.heads.clone()) } else { named };
         match keep(shell, asked, target, (&current, &authored), written, if_heads).await {
