@@ -168,5 +168,5 @@ async fn has_content_that_waits(shell: &Shell, namespace: &Arc<str>) -> Result<b
             }
         }
     }
-    Ok(false)
+    super::remove::has_custom_kinds(shell).await
 }

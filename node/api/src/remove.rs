@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use serde_json::{Value, json};
-use skein_crdt_state::{Edit, ObjectKey, WriteId};
+use skein_crdt_state::{Edit, Kind, ObjectKey, WriteId};
 use skein_kube::admission::{DeleteOptions, Prepared, Propagation, check_update, delete_options};
 use skein_kube::resource::{self, Resource};
 use skein_kube::status::{self, Problem, Status};
 use skein_kube::structure::FieldValidation;
 use skein_kube::time::rfc3339;
-use skein_model::objects::terminating::{FOREGROUND, set_finalizers};
+use skein_model::objects::terminating::{FOREGROUND, ORPHAN, set_finalizers};
+use skein_model::release::THIRD_RELEASE;
 use skein_model::request::{WriteOp, grace};
 use skein_model::slot::{PLACEMENT_LEAF, Placement, SLOT_KIND, is_workload, place};
 use skein_values::kind::IMMORTAL_NAMESPACES;
@@ -103,22 +104,32 @@ pub(super) async fn remove(
         Propagation::Foreground | Propagation::Orphan => dependents(shell, current, &key).await?,
     };
     let mut warnings = Vec::new();
+    // The leader of an earlier release collects nothing outside namespaces.
+    let can_wait = key.namespace().is_some() || shell.backend.release().await? >= THIRD_RELEASE;
     if options.propagation == Propagation::Orphan {
         for dependent in &dependents {
             disown(shell, asked, dependent, current).await?;
         }
-    } else if !dependents.is_empty() && key.namespace().is_none() {
+    } else if !dependents.is_empty() && !can_wait {
         let count = dependents.len();
         warnings.push(format!(
             "propagationPolicy: the {count} objects that name this one as their owner are deleted after it, not before"
         ));
     }
     let is_slot = key.kind().as_str() == SLOT_KIND;
+    let asks_leader = options.propagation != Propagation::Background
+        && ![&resource::PODS, &resource::LEASES, &resource::CRON_JOBS]
+            .iter()
+            .any(|it| it.stored_kind == target.resource.stored_kind)
+        && has_custom_kinds(shell).await?;
     let goes_last = options.propagation == Propagation::Foreground
-        && key.namespace().is_some()
-        && (!dependents.is_empty() || is_workload(&key));
+        && can_wait
+        && (!dependents.is_empty() || is_workload(&key) || asks_leader);
     let protection = claims::protection(shell, target, current).await?;
-    let finalizers = finalizers_for(current, goes_last, options.propagation, protection);
+    let mut finalizers = finalizers_for(current, goes_last, options.propagation, protection);
+    if asks_leader && options.propagation == Propagation::Orphan && !finalizers.iter().any(|known| known == ORPHAN) {
+        finalizers.push(ORPHAN.to_owned());
+    }
     if !finalizers.is_empty() && !is_slot {
         return mark_deleted(shell, asked, target, current, options, (key, finalizers, if_heads)).await;
     }
@@ -141,6 +152,12 @@ pub(super) async fn remove(
     };
     warnings.extend(reply.warnings);
     Ok(deleted(shell, target, current, options, &warnings))
+}
+
+/// Whether there may be objects of kinds that are not searched here. The leader finds those, so a deletion has to wait for it.
+pub(super) async fn has_custom_kinds(shell: &Shell) -> Result<bool, Status> {
+    let definitions = Kind::new("customresourcedefinitions.apiextensions.k8s.io");
+    Ok(!shell.backend.list(definitions, None).await?.is_empty())
 }
 
 /// Deletes what the API shows and no stored object stands for.
@@ -285,7 +302,9 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
         owners.is_some_and(|owners| owners.iter().any(|reference| reference["uid"] == metadata["uid"]))
     };
     let mut found = Vec::new();
-    for resource in resource::all().filter(|resource| resource.namespaced && resource.allows("update")) {
+    for resource in
+        resource::all().filter(|resource| (resource.namespaced || namespace.is_none()) && resource.allows("update"))
+    {
         for object in shell.backend.list(resource.kind(), namespace.clone()).await? {
             let text = |field: &str| object.value["metadata"][field].as_str().unwrap_or_default().into();
             if names_it(&object) {

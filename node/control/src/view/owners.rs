@@ -1,7 +1,7 @@
 //! Finds orphans by `metadata.ownerReferences`.
 //!
 //! An object is deleted as a client would delete it, so it waits for its finalizers. An owner that is merely unknown counts as gone
-//! only if it would be stored here if it existed.
+//! only if it would be stored here if it existed, and no member that might have it is out of reach.
 //!
 //! Objects whose key contains their owner are deleted with it and need none of this. But a slot's ReplicaSet can be missing without a
 //! deletion, if its only copy was on a damaged disk. Such slots belong to no workload and are collected here.
@@ -15,7 +15,7 @@ use skein_gossip::{Instant, Now};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::owner::OwnerReference;
 use skein_model::objects::terminating::{
-    CLAIM_PROTECTION, Deletion, DeletionStep, FOREGROUND, NAMESPACE_CONTENT, VOLUME_PROTECTION,
+    CLAIM_PROTECTION, Deletion, DeletionStep, FOREGROUND, NAMESPACE_CONTENT, ORPHAN, VOLUME_PROTECTION,
     is_in_foreground_deletion,
 };
 use skein_model::objects::{ROOT_CA_NAME, account};
@@ -58,8 +58,16 @@ const DERIVED_OBJECTS: [(&str, &str); 5] = [
     (kind::SERVICE_KIND, "kubernetes"),
 ];
 
+/// The kind under which an owner is stored; `None`: its kind is not served, so nothing can be known of it.
+fn stored_kind(_store: &Store, owner: &OwnerReference) -> Option<Kind> {
+    let group = owner.kind.as_str().split_once('.').map_or("", |(_, group)| group);
+    kind::SERVED_GROUPS.contains(&group).then(|| owner.kind.clone())
+}
+
 /// Whether an owner is a deleted incarnation of an object in the dependent's namespace, or in none.
 fn is_known_dead(owner: &OwnerReference, store: &Store, dependent: &ObjectKey) -> bool {
+    let Some(kind) = stored_kind(store, owner) else { return false };
+    let owner = OwnerReference { kind, ..owner.clone() };
     let had_uid = |name: NameKey| {
         let next = store.next_incarnation(&name);
         let over = next.incarnation().saturating_sub(1);
@@ -71,9 +79,9 @@ fn is_known_dead(owner: &OwnerReference, store: &Store, dependent: &ObjectKey) -
 }
 
 /// Whether an owner would be in the store if it existed.
-fn would_be_stored(owner: &OwnerReference) -> bool {
+fn would_be_stored(store: &Store, owner: &OwnerReference) -> bool {
     let name = owner.kind.as_str();
-    kind::SERVED_GROUPS.contains(&name.split_once('.').map_or("", |(_, group)| group))
+    stored_kind(store, owner).is_some()
         && !DERIVED_KINDS.contains(&name)
         && !DERIVED_OBJECTS.contains(&(name, &owner.name))
 }
@@ -86,6 +94,8 @@ pub(super) struct Dependents {
     terminating: BTreeSet<ObjectKey>,
     /// Namespaces that wait for their content to be deleted.
     emptying: BTreeSet<ObjectKey>,
+    /// Objects whose deletion was requested, but for pods, workloads and Leases.
+    marked: BTreeSet<ObjectKey>,
     /// Since when none of an object's owners is known.
     unknown_since: BTreeMap<ObjectKey, Instant>,
     /// The slots whose ReplicaSet is missing, and since when it is.
@@ -111,7 +121,7 @@ impl Dependents {
         }
         self.sooner.retain(|note| store.is_live(note));
         if changes.everything {
-            (self.owners, self.terminating, self.emptying) = Default::default();
+            (self.owners, self.terminating, self.emptying, self.marked) = Default::default();
             store.objects().for_each(|object| self.learn(store, object.key()));
             self.unknown_since.retain(|key, _| self.owners.contains_key(key));
         }
@@ -122,6 +132,13 @@ impl Dependents {
         let object = store.object(key).filter(|_| store.is_live(key));
         self.terminating.remove(key);
         self.terminating.extend(object.filter(|object| is_in_foreground_deletion(object)).map(|_| key.clone()));
+        self.marked.remove(key);
+        if object.is_some_and(|object| object.get("metadata.deletionTimestamp").is_some()) {
+            // A pod is marked a moment before it is deleted, pods cannot be orphaned, and only a decision ends a Lease.
+            let ends_otherwise =
+                [kind::POD_KIND, SLOT_KIND, skein_crdt_state::snapshot::KIND].contains(&key.kind().as_str());
+            self.marked.extend((!ends_otherwise && WorkloadKind::of(key).is_none()).then(|| key.clone()));
+        }
         if key.kind().as_str() == NAMESPACE_KIND {
             self.emptying.remove(key);
             let waits = object.filter(|object| Deletion::of(object).awaits(NAMESPACE_CONTENT));
@@ -203,6 +220,9 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
     if !cache.dependents.owners.is_empty() {
         by_owners(store, cache, view, &mut unblocked, &mut found);
     }
+    if view.release.number >= THIRD_RELEASE {
+        finish_marked(store, &cache.dependents, &mut found);
+    }
     let mut finished: Vec<(&ObjectKey, &str)> = unblocked.iter().map(|key| (key, FOREGROUND)).collect();
     for namespace in cache.dependents.emptying.difference(&unblocked).filter(|key| store.is_live(key)) {
         let is_direct = |object: &&Arc<ObjectState>| object.key().segments().len() == 2 && store.is_live(object.key());
@@ -215,6 +235,26 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
         |(key, finalizer): (&ObjectKey, &str)| Some((key.clone(), Deletion::of(store.object(key)?).release(finalizer)));
     found.terminating = finished.into_iter().filter_map(release).collect();
     found
+}
+
+/// Ends the deletions that wait for nothing, and those that wait only until no dependent names their object.
+fn finish_marked(store: &Store, dependents: &Dependents, found: &mut Found) {
+    for object in dependents.marked.iter().filter(|key| store.is_live(key)).filter_map(|key| store.object(key)) {
+        let (key, deletion) = (object.key(), Deletion::of(object));
+        if deletion.is_due() {
+            found.orphans.push((key.clone(), DeletionStep::Delete));
+        } else if deletion.awaits(ORPHAN) {
+            let (uid, before) = (key.uid(&store.cluster()).to_string(), found.orphans.len());
+            let named = dependents.owners.iter().filter(|(_, owners)| owners.iter().any(|owner| owner.uid == uid));
+            for dependent in named.filter(|(key, _)| store.is_live(key)).filter_map(|(key, _)| store.object(key)) {
+                let edits = OwnerReference::remove(dependent, &[uid.as_str()]);
+                found.orphans.extend((!edits.is_empty()).then(|| (dependent.key().clone(), DeletionStep::Edit(edits))));
+            }
+            if found.orphans.len() == before {
+                found.orphans.push((key.clone(), deletion.release(ORPHAN)));
+            }
+        }
+    }
 }
 
 /// Deletes an object as a client would.
@@ -250,7 +290,7 @@ fn by_owners(
         };
         let (gone, others): (Vec<&OwnerReference>, Vec<&OwnerReference>) = owners.iter().partition(is_gone);
         // Kubernetes cannot look up a namespaced owner for an object in no namespace, and keeps that object.
-        if others.iter().any(|owner| is_alive(owner) || !would_be_stored(owner) || key.owner().is_none()) {
+        if others.iter().any(|owner| is_alive(owner) || !would_be_stored(store, owner) || key.owner().is_none()) {
             unknown_since.remove(key);
             let uids: Vec<&str> = gone.iter().map(|owner| owner.uid.as_str()).collect();
             let edits = if uids.is_empty() { Vec::new() } else { OwnerReference::remove(object, &uids) };
@@ -260,10 +300,13 @@ fn by_owners(
         for owner in gone.iter().filter(|owner| owner.blocks).filter_map(|owner| going.get(&*owner.uid)) {
             unblocked.remove(owner);
         }
+        if view.here < view.seen {
+            unknown_since.insert(key.clone(), now);
+        }
         let counts_from = *unknown_since.entry(key.clone()).or_insert(now) + UNKNOWN_OWNER_GRACE;
         if !owners.is_empty() && (others.is_empty() || counts_from <= now) {
             found.orphans.push((key.clone(), deletion(object, view)));
-        } else if counts_from > now {
+        } else if counts_from > now && view.here >= view.seen {
             found.next = Some(found.next.map_or(counts_from, |next| next.min(counts_from)));
         }
     }

@@ -6,6 +6,8 @@ use crate::request::grace;
 
 /// Keeps an object until its dependents are gone.
 pub const FOREGROUND: &str = "foregroundDeletion";
+/// Keeps an object until no dependent names it.
+pub const ORPHAN: &str = "orphan";
 /// Keeps a claim until no pod uses it, and its data is retained if it should be.
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// Keeps a PersistentVolume while a claim is bound to it.
@@ -50,6 +52,12 @@ impl Deletion {
     #[must_use]
     pub fn awaits(&self, finalizer: &str) -> bool {
         self.is_marked && self.has(finalizer)
+    }
+
+    /// Whether it is marked and waits for nothing, as when one side of a cut deleted it and the other removed its finalizer.
+    #[must_use]
+    pub fn is_due(&self) -> bool {
+        self.is_marked && self.finalizers.is_empty()
     }
 
     fn has(&self, finalizer: &str) -> bool {

@@ -112,3 +112,38 @@ fn a_namespace_waits_for_the_finalizers_of_its_content() {
     world.settle();
     assert!(!world.store.is_live(&namespace));
 }
+
+#[test]
+fn an_orphaning_owner_goes_once_no_dependent_of_any_kind_names_it() {
+    let mut world = World::new(1);
+    let owner = world.create_in("ConfigMap", "a", &json!({"data": {}}));
+    let dependent = world.create_in("widgets.example.com", "a", &owned(&world, &[&owner], &[]));
+    mark(&mut world, &owner, "orphan");
+    assert!(!world.store.is_live(&owner));
+    assert_eq!(OwnerReference::list(world.store.object(&dependent).unwrap()), []);
+}
+
+#[test]
+fn a_deletion_whose_finalizer_went_across_a_cut_is_finished() {
+    let mut world = World::new(1);
+    let key = world.create_in("ConfigMap", "a", &json!({"data": {}}));
+    world.edit(&key, &grace::of_pod(0, 0));
+    world.settle();
+    assert!(!world.store.is_live(&key));
+}
+
+#[test]
+fn an_unknown_owner_may_live_on_a_member_that_is_out_of_reach() {
+    let mut world = World::new(2);
+    let unknown = World::namespace().child(&Kind::new("ConfigMap"), "a", 7);
+    let dependent = world.create_in("Secret", "a", &owned(&world, &[&unknown], &[]));
+    world.lose(&[1]);
+    for stays in [true, false] {
+        for _ in 0..6 {
+            world.pass(Duration::from_secs(8));
+            world.settle();
+        }
+        assert_eq!(world.store.is_live(&dependent), stays);
+        world.find(&[1]);
+    }
+}
