@@ -1,0 +1,310 @@
+//! Turns the parser's tree into ours: resolves names, expands macros, and compiles the patterns that are literals.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cel::common::ast::{CallExpr, EntryExpr, Expr, IdedExpr, LiteralValue};
+
+use crate::value::Val;
+use crate::{CompileError, MAX_DEPTH, MAX_EXPRESSION_BYTES, functions, operators};
+
+/// The parser limits brackets and chains separately. This limits them together.
+const MAX_TREE_DEPTH: u16 = 2 * MAX_DEPTH;
+const TYPES: [&str; 15] = [
+    "bool",
+    "bytes",
+    "double",
+    "google.protobuf.Duration",
+    "google.protobuf.Timestamp",
+    "int",
+    "list",
+    "map",
+    "net.CIDR",
+    "net.IP",
+    "null_type",
+    "optional_type",
+    "string",
+    "type",
+    "uint",
+];
+
+#[derive(Debug)]
+pub(crate) enum Node {
+    Constant(Val<'static>),
+    Global(String),
+    /// A variable of a macro, by its place among those in scope.
+    Local(usize),
+    /// `a.b` and `a[b]`.
+    Member(Access, Box<Node>, Box<Node>),
+    /// Each element says whether it is optional.
+    List(Vec<(Node, bool)>),
+    Map(Vec<(Node, Node, bool)>),
+    /// `||` and `&&`, with the value that decides.
+    Logic(bool, Box<Node>, Box<Node>),
+    If(Box<[Node; 3]>),
+    /// `or` and, with `true`, `orValue`.
+    Else(bool, Box<Node>, Box<Node>),
+    /// Gives a value a name in the second node.
+    Bind(Binding, Box<Node>, Box<Node>),
+    Loop(Box<Loop>),
+    Operator(&'static str, Vec<Node>),
+    Call(&'static str, Vec<Node>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Get,
+    Has,
+    Optional,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Binding {
+    Plain,
+    OptMap,
+    OptFlatMap,
+}
+
+#[derive(Debug)]
+pub(crate) struct Loop {
+    pub(crate) gives: Gives,
+    pub(crate) range: Node,
+    /// Whether it names the index or key, and the value.
+    pub(crate) has_two: bool,
+    pub(crate) filter: Option<Node>,
+    pub(crate) body: Node,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Gives {
+    All,
+    Exists,
+    ExistsOne,
+    Filtered,
+    List,
+    Map,
+    MapEntries,
+    Sorted,
+}
+
+pub(crate) fn compile(expression: &str, variables: &[&str]) -> Result<(Node, BTreeSet<String>), CompileError> {
+    if expression.len() > MAX_EXPRESSION_BYTES {
+        return Err(CompileError::TooLong);
+    }
+    // This environment has no macros. Ours need no accumulator, whose copies would cost quadratic time.
+    let parser = cel::Env::default().parser().enable_optional_syntax(true).enable_ident_escape_syntax(true);
+    let tree = parser.max_recursion_depth(MAX_DEPTH).parse(expression).map_err(|all| syntax(&all))?;
+    let mut compiler = Compiler { variables, locals: Vec::new(), used: BTreeSet::new(), depth: 0 };
+    let root = compiler.node(&tree)?;
+    Ok((root, compiler.used))
+}
+
+fn syntax(all: &cel::ParseErrors) -> CompileError {
+    if all.to_string().contains("Recursion limit") {
+        return CompileError::TooDeep;
+    }
+    let first = all.errors.first().map(|error| format!("{}:{}: {}", error.pos.0, error.pos.1, error.msg));
+    CompileError::Syntax(first.unwrap_or_else(|| "this is not CEL".to_owned()))
+}
+
+struct Compiler<'a> {
+    variables: &'a [&'a str],
+    locals: Vec<String>,
+    used: BTreeSet<String>,
+    depth: u16,
+}
+
+type Compiled = Result<Node, CompileError>;
+
+impl Compiler<'_> {
+    fn node(&mut self, tree: &IdedExpr) -> Compiled {
+        if self.depth == MAX_TREE_DEPTH {
+            return Err(CompileError::TooDeep);
+        }
+        self.depth += 1;
+        let node = self.convert(tree);
+        self.depth -= 1;
+        node
+    }
+
+    fn boxed(&mut self, tree: &IdedExpr) -> Result<Box<Node>, CompileError> {
+        self.node(tree).map(Box::new)
+    }
+
+    fn convert(&mut self, tree: &IdedExpr) -> Compiled {
+        if let Some(node) = dotted(tree).and_then(|name| self.named(&name)) {
+            return Ok(node);
+        }
+        match &tree.expr {
+            Expr::Literal(value) => Ok(Node::Constant(literal(value))),
+            Expr::Ident(name) => Err(CompileError::UnknownVariable(name.clone())),
+            Expr::Select(select) => match self.member(Access::Get, &select.operand, &select.field) {
+                Err(CompileError::UnknownVariable(name)) if name == "variables" => {
+                    Err(CompileError::UnknownVariable(format!("variables.{}", select.field)))
+                }
+                other => other,
+            },
+            Expr::Call(call) => self.call(call),
+            Expr::List(list) => {
+                let mut elements = Vec::new();
+                for (index, one) in list.elements.iter().enumerate() {
+                    elements.push((self.node(one)?, list.optional_indices.contains(&index)));
+                }
+                Ok(Node::List(elements))
+            }
+            Expr::Map(map) => {
+                let mut entries = Vec::new();
+                for entry in &map.entries {
+                    if let EntryExpr::MapEntry(entry) = &entry.expr {
+                        entries.push((self.node(&entry.key)?, self.node(&entry.value)?, entry.optional));
+                    }
+                }
+                Ok(Node::Map(entries))
+            }
+            Expr::Struct(made) => Err(CompileError::UnknownVariable(made.type_name.clone())),
+            Expr::Comprehension(_) | Expr::Unspecified => Err(CompileError::Syntax("this is not CEL".to_owned())),
+        }
+    }
+
+    fn member(&mut self, access: Access, of: &IdedExpr, field: &str) -> Compiled {
+        Ok(Node::Member(access, self.boxed(of)?, Box::new(Node::Constant(Val::text(field)))))
+    }
+
+    /// The variable or type of this name.
+    fn named(&mut self, name: &str) -> Option<Node> {
+        let root = name.split('.').next()?;
+        if let Some(place) = self.locals.iter().rposition(|local| local == root) {
+            return (root == name).then_some(Node::Local(place));
+        }
+        if self.variables.contains(&name) {
+            self.used.insert(name.to_owned());
+            return Some(Node::Global(name.to_owned()));
+        }
+        TYPES.into_iter().find(|known| *known == name).map(|known| Node::Constant(Val::Type(known)))
+    }
+
+    fn call(&mut self, call: &CallExpr) -> Compiled {
+        let (name, arguments) = (call.func_name.as_str(), call.args.as_slice());
+        let Some(target) = call.target.as_deref() else { return self.global(name, arguments) };
+        // In `sets.contains(a, b)`, `sets` is a part of the function's name.
+        if let Expr::Ident(space) = &target.expr
+            && !self.locals.contains(space)
+            && !self.variables.contains(&space.as_str())
+            && functions::NAMESPACES.contains(&space.as_str())
+        {
+            return self.global(&format!("{space}.{name}"), arguments);
+        }
+        match (name, arguments) {
+            ("or" | "orValue", [other]) => Ok(Node::Else(name == "orValue", self.boxed(target)?, self.boxed(other)?)),
+            ("optMap", [variable, body]) => self.bind(Binding::OptMap, variable, target, body),
+            ("optFlatMap", [variable, body]) => self.bind(Binding::OptFlatMap, variable, target, body),
+            _ => match loop_of(name, arguments.len()) {
+                Some((gives, count)) => self.repeat(gives, target, &arguments[..count], &arguments[count..]),
+                None => self.function(&format!(".{name}"), Some(target), arguments),
+            },
+        }
+    }
+
+    fn global(&mut self, name: &str, arguments: &[IdedExpr]) -> Compiled {
+        match (name, arguments) {
+            ("_||_" | "_&&_", [a, b]) => Ok(Node::Logic(name == "_||_", self.boxed(a)?, self.boxed(b)?)),
+            ("_?_:_", [a, b, c]) => Ok(Node::If(Box::new([self.node(a)?, self.node(b)?, self.node(c)?]))),
+            ("_[_]", [of, key]) => Ok(Node::Member(Access::Get, self.boxed(of)?, self.boxed(key)?)),
+            ("_[?_]" | "_?._", [of, key]) => Ok(Node::Member(Access::Optional, self.boxed(of)?, self.boxed(key)?)),
+            ("has", [tree]) => match &tree.expr {
+                Expr::Select(select) => self.member(Access::Has, &select.operand, &select.field),
+                _ => Err(CompileError::Syntax("has() takes a field, as in has(self.name)".to_owned())),
+            },
+            ("cel.bind", [variable, value, body]) => self.bind(Binding::Plain, variable, value, body),
+            _ => match operators::NAMES.into_iter().find(|known| *known == name) {
+                Some(name) => {
+                    let operands: Result<Vec<Node>, _> = arguments.iter().map(|one| self.node(one)).collect();
+                    Ok(Node::Operator(name, operands?))
+                }
+                None => self.function(name, None, arguments),
+            },
+        }
+    }
+
+    fn function(&mut self, name: &str, target: Option<&IdedExpr>, arguments: &[IdedExpr]) -> Compiled {
+        let nodes: Result<Vec<Node>, _> = target.into_iter().chain(arguments).map(|one| self.node(one)).collect();
+        let mut nodes = nodes?;
+        let unknown = || CompileError::UnknownFunction(name.trim_start_matches('.').to_owned());
+        let name = functions::find(name, nodes.len()).ok_or_else(unknown)?;
+        if matches!(name, "matches" | ".matches" | ".find" | ".findAll")
+            && let Some(Node::Constant(Val::Text(pattern))) = nodes.get(1)
+        {
+            let regex = functions::text::regex(pattern).map_err(|error| CompileError::Regex(error.to_string()))?;
+            nodes[1] = Node::Constant(Val::Regex(Arc::new(regex)));
+        }
+        Ok(Node::Call(name, nodes))
+    }
+
+    fn bind(&mut self, binding: Binding, variable: &IdedExpr, value: &IdedExpr, body: &IdedExpr) -> Compiled {
+        let value = self.boxed(value)?;
+        self.declare(variable)?;
+        let body = self.boxed(body)?;
+        self.locals.pop();
+        Ok(Node::Bind(binding, value, body))
+    }
+
+    fn repeat(&mut self, gives: Gives, range: &IdedExpr, variables: &[IdedExpr], parts: &[IdedExpr]) -> Compiled {
+        let range = self.node(range)?;
+        let outer = self.locals.len();
+        for variable in variables {
+            self.declare(variable)?;
+        }
+        let (filter, body) = match parts {
+            [filter, body] => (Some(self.node(filter)?), self.node(body)?),
+            [body] => (None, self.node(body)?),
+            _ => return Err(CompileError::Syntax("a macro has too many arguments".to_owned())),
+        };
+        self.locals.truncate(outer);
+        Ok(Node::Loop(Box::new(Loop { gives, range, has_two: variables.len() == 2, filter, body })))
+    }
+
+    fn declare(&mut self, variable: &IdedExpr) -> Result<(), CompileError> {
+        let Expr::Ident(name) = &variable.expr else {
+            return Err(CompileError::Syntax("a macro begins with a variable, as in all(x, x > 0)".to_owned()));
+        };
+        self.locals.push(name.clone());
+        Ok(())
+    }
+}
+
+/// What a macro with so many arguments gives, and how many of them are variables.
+fn loop_of(name: &str, arguments: usize) -> Option<(Gives, usize)> {
+    Some(match (name, arguments) {
+        ("all", 2 | 3) => (Gives::All, arguments - 1),
+        ("exists", 2 | 3) => (Gives::Exists, arguments - 1),
+        ("exists_one" | "existsOne", 2 | 3) => (Gives::ExistsOne, arguments - 1),
+        ("filter", 2) => (Gives::Filtered, 1),
+        ("map", 2 | 3) => (Gives::List, 1),
+        ("sortBy", 2) => (Gives::Sorted, 1),
+        ("transformList", 3 | 4) => (Gives::List, 2),
+        ("transformMap", 3 | 4) => (Gives::Map, 2),
+        ("transformMapEntry", 3 | 4) => (Gives::MapEntries, 2),
+        _ => return None,
+    })
+}
+
+/// `a.b.c` as text, if the tree is no more than that.
+fn dotted(tree: &IdedExpr) -> Option<String> {
+    match &tree.expr {
+        Expr::Ident(name) => Some(name.clone()),
+        Expr::Select(select) => Some(format!("{}.{}", dotted(&select.operand)?, select.field)),
+        _ => None,
+    }
+}
+
+fn literal(value: &LiteralValue) -> Val<'static> {
+    match value {
+        LiteralValue::Null => Val::Null,
+        LiteralValue::Boolean(yes) => Val::Bool(*yes.inner()),
+        LiteralValue::Int(n) => Val::Int(*n.inner()),
+        LiteralValue::UInt(n) => Val::Uint(*n.inner()),
+        LiteralValue::Double(n) => Val::Double(*n.inner()),
+        LiteralValue::String(text) => Val::text(text.inner()),
+        LiteralValue::Bytes(bytes) => Val::Bytes(bytes.inner().into()),
+    }
+}

@@ -1,0 +1,91 @@
+//! Durations and timestamps.
+
+use jiff::tz::{Offset, TimeZone};
+use jiff::{SignedDuration, Timestamp};
+
+use super::Answer;
+use crate::EvalError;
+use crate::value::{Val, invalid};
+
+/// Reads a duration as Go writes it, such as `1h30m` or `-1.5s`.
+pub(crate) fn duration(text: &str) -> Result<SignedDuration, EvalError> {
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let nanos = nanos(unsigned).and_then(|nanos| i64::try_from(nanos).ok());
+    let nanos = nanos.ok_or_else(|| invalid(format!("\"{text:.64}\" is not a duration such as 1h30m")))?;
+    Ok(SignedDuration::from_nanos(if text.starts_with('-') { -nanos } else { nanos }))
+}
+
+fn nanos(mut rest: &str) -> Option<u128> {
+    if rest == "0" {
+        return Some(0);
+    }
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut sum = 0_u128;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let unit: u128 = match unit {
+            "ns" => 1,
+            "us" | "µs" | "μs" => 1_000,
+            "ms" => 1_000_000,
+            "s" => 1_000_000_000,
+            "m" => 60_000_000_000,
+            "h" => 3_600_000_000_000,
+            _ => return None,
+        };
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+        let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+        sum = sum.checked_add(digits.checked_mul(unit)? / scale)?;
+        rest = tail;
+        if rest.is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
+pub(crate) fn timestamp(text: &str) -> Result<Timestamp, EvalError> {
+    text.parse().map_err(|_| invalid(format!("\"{text:.64}\" is not a time such as 2024-01-31T12:00:00Z")))
+}
+
+pub(super) fn call<'a>(name: &'static str, arguments: &[Val<'a>]) -> Answer<'a> {
+    Ok(Some(match (name, arguments) {
+        ("duration", [Val::Text(text)]) => Val::Duration(duration(text)?),
+        ("timestamp", [Val::Text(text)]) => Val::Timestamp(timestamp(text)?),
+        ("timestamp", [Val::Int(seconds)]) => Val::Timestamp(Timestamp::from_second(*seconds).map_err(invalid)?),
+        ("duration", [same @ Val::Duration(_)]) | ("timestamp", [same @ Val::Timestamp(_)]) => same.clone(),
+        (".getHours", [Val::Duration(span)]) => Val::Int(span.as_secs() / 3600),
+        (".getMinutes", [Val::Duration(span)]) => Val::Int(span.as_secs() / 60),
+        (".getSeconds", [Val::Duration(span)]) => Val::Int(span.as_secs()),
+        (".getMilliseconds", [Val::Duration(span)]) => Val::Int(i64::try_from(span.as_millis()).map_err(invalid)?),
+        (_, [Val::Timestamp(at)]) => return Ok(part(name, *at, TimeZone::UTC).map(Val::Int)),
+        (_, [Val::Timestamp(at), Val::Text(place)]) => return Ok(part(name, *at, zone(place)?).map(Val::Int)),
+        _ => return Ok(None),
+    }))
+}
+
+/// A time zone by its name, or by an offset such as `-08:00`.
+fn zone(name: &str) -> Result<TimeZone, EvalError> {
+    let Some((hours, minutes)) = name.split_once(':') else { return TimeZone::get(name).map_err(invalid) };
+    let (hours, minutes) = (hours.parse::<i8>().map_err(invalid)?, minutes.parse::<u8>().map_err(invalid)?);
+    let seconds = i32::from(hours).abs() * 3600 + i32::from(minutes) * 60;
+    let offset = Offset::from_seconds(if name.starts_with('-') { -seconds } else { seconds });
+    Ok(TimeZone::fixed(offset.map_err(invalid)?))
+}
+
+fn part(name: &str, at: Timestamp, zone: TimeZone) -> Option<i64> {
+    let at = at.to_zoned(zone);
+    Some(match name {
+        ".getFullYear" => i64::from(at.year()),
+        ".getMonth" => i64::from(at.month()) - 1,
+        ".getDate" => i64::from(at.day()),
+        ".getDayOfMonth" => i64::from(at.day()) - 1,
+        ".getDayOfWeek" => i64::from(at.weekday().to_sunday_zero_offset()),
+        ".getDayOfYear" => i64::from(at.day_of_year()) - 1,
+        ".getHours" => i64::from(at.hour()),
+        ".getMinutes" => i64::from(at.minute()),
+        ".getSeconds" => i64::from(at.second()),
+        ".getMilliseconds" => i64::from(at.millisecond()),
+        _ => return None,
+    })
+}
