@@ -1,0 +1,98 @@
+//! Checks a webhook configuration or a policy when it is written, as far as its schema cannot.
+
+use serde_json::Value;
+use skein_cel::Program;
+use skein_kube::status::Problem;
+use skein_values::json::elements;
+
+use crate::matching::WEBHOOK_VARIABLES;
+use crate::policy::{POLICY_VARIABLES, variable_names, visible};
+use crate::text;
+use crate::webhook::REVIEW_VERSIONS;
+
+/// The most `matchConditions` of a webhook or a policy.
+pub const MAX_CONDITIONS: usize = 64;
+/// The most `variables` of a policy. Each may wrap the one before it, so this also limits how deeply values nest.
+pub const MAX_VARIABLES: usize = 100;
+
+/// What is wrong with a webhook configuration or a policy. Other objects have no problems.
+#[must_use]
+pub fn problems(object: &Value) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (i, webhook) in elements(&object["webhooks"]).enumerate() {
+        let here = format!("webhooks[{i}]");
+        conditions(&here, webhook, &WEBHOOK_VARIABLES, &mut problems);
+        let versions = &webhook["admissionReviewVersions"];
+        if !elements(versions).any(|version| REVIEW_VERSIONS.contains(&text(version))) {
+            let why = "must include at least one of v1, v1beta1";
+            problems.push(Problem::invalid(format!("{here}.admissionReviewVersions"), versions, why));
+        }
+        let url = &webhook["clientConfig"]["url"];
+        if !text(url).is_empty() && !is_plain_https(text(url)) {
+            let why = "must begin with https://, and have no user, query or fragment";
+            problems.push(Problem::invalid(format!("{here}.clientConfig.url"), url, why));
+        }
+    }
+    let spec = &object["spec"];
+    conditions("spec", spec, &POLICY_VARIABLES, &mut problems);
+    let names = variable_names(spec);
+    if names.len() > MAX_VARIABLES {
+        problems.push(Problem::too_many("spec.variables", names.len(), MAX_VARIABLES));
+        return problems;
+    }
+    for (i, one) in elements(&spec["variables"]).enumerate() {
+        problems.extend(compiles(format!("spec.variables[{i}].expression"), &one["expression"], &visible(&names[..i])));
+    }
+    for (i, one) in elements(&spec["validations"]).enumerate() {
+        for field in ["expression", "messageExpression"] {
+            problems.extend(compiles(format!("spec.validations[{i}].{field}"), &one[field], &visible(&names)));
+        }
+    }
+    problems
+}
+
+/// What the author of a webhook configuration or a policy should know.
+#[must_use]
+pub fn warnings(object: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let on_pods = |rules: &Value| elements(rules).any(is_for_new_pods);
+    let derived = "the pods of Deployments, Jobs and other workloads are derived from their templates, and pass no";
+    for webhook in elements(&object["webhooks"]).filter(|webhook| on_pods(&webhook["rules"])) {
+        warnings.push(format!("{}: {derived} webhook; it sees only pods that clients create", text(&webhook["name"])));
+    }
+    if on_pods(&object["spec"]["matchConstraints"]["resourceRules"]) {
+        warnings.push(format!("spec.matchConstraints: {derived} policy; check the workloads' templates too"));
+    }
+    if object["spec"]["auditAnnotations"][0].is_object() {
+        warnings.push("spec.auditAnnotations: skein's audit log has no annotations; these have no effect".to_owned());
+    }
+    warnings
+}
+
+fn is_for_new_pods(rule: &Value) -> bool {
+    let has = |field: &str, wanted: &[&str]| elements(&rule[field]).any(|one| wanted.contains(&text(one)));
+    has("operations", &["*", "CREATE"])
+        && has("apiGroups", &["*", ""])
+        && has("resources", &["*", "*/*", "pods", "pods/*"])
+}
+
+fn is_plain_https(url: &str) -> bool {
+    let host = url.strip_prefix("https://").and_then(|rest| rest.split('/').next());
+    host.is_some_and(|host| !host.is_empty() && !host.contains('@')) && !url.contains(['?', '#'])
+}
+
+fn conditions(here: &str, source: &Value, variables: &[&str], problems: &mut Vec<Problem>) {
+    let count = elements(&source["matchConditions"]).count();
+    if count > MAX_CONDITIONS {
+        problems.push(Problem::too_many(format!("{here}.matchConditions"), count, MAX_CONDITIONS));
+        return;
+    }
+    for (i, one) in elements(&source["matchConditions"]).enumerate() {
+        problems.extend(compiles(format!("{here}.matchConditions[{i}].expression"), &one["expression"], variables));
+    }
+}
+
+fn compiles(field: String, source: &Value, variables: &[&str]) -> Option<Problem> {
+    let error = Program::compile(source.as_str().filter(|source| !source.is_empty())?, variables).err()?;
+    Some(Problem::invalid(field, source, &format!("compilation failed: {error}")))
+}

@@ -1,0 +1,40 @@
+//! Admission webhooks and ValidatingAdmissionPolicies: which of them a request concerns, what they are asked, and what
+//! their answers mean. It all works on plain JSON, for built-in and custom kinds alike. The API makes the calls.
+//!
+//! 1. Mutating webhooks come first, one by one, by the names of their configurations. Then come policies, then validating
+//!    webhooks, all at once.
+//! 2. Objects of the group `admissionregistration.k8s.io` pass none of them. Otherwise a broken one could not be removed.
+//! 3. A webhook that cannot be asked refuses the write, unless its `failurePolicy` is `Ignore`. Pulling a cable must not
+//!    lift a policy.
+//! 4. A configuration counts only if it has the annotation [`ACTIVE`], which the API adds to every write of it once all
+//!    nodes call webhooks. Earlier releases stored configurations and never called them, and an upgrade alone must not
+//!    begin to refuse writes.
+
+pub mod check;
+mod matching;
+mod policy;
+mod request;
+#[cfg(test)]
+mod tests;
+mod webhook;
+
+pub use policy::{Binding, Findings, Policy};
+pub use request::{Attributes, Operation, Request, Version};
+use serde_json::Value;
+pub use webhook::{CallError, Verdict, Webhook};
+
+/// The group of webhook configurations, policies and their bindings.
+pub const GROUP: &str = "admissionregistration.k8s.io";
+/// The annotation of a webhook configuration or an APIService that is acted on.
+pub const ACTIVE: &str = "skein.dev/active";
+
+/// Whether a webhook configuration or an APIService is acted on.
+#[must_use]
+pub fn is_active(object: &Value) -> bool {
+    object["metadata"]["annotations"][ACTIVE] == "true"
+}
+
+/// A string; empty if there is none.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or("")
+}

@@ -1,0 +1,252 @@
+//! ValidatingAdmissionPolicies and their bindings. A policy is evaluated once for each binding and each of that binding's
+//! parameters. All evaluations for one binding share a budget.
+
+use serde_json::{Value, json};
+use skein_cel::Budget;
+use skein_kube::status::Status;
+use skein_values::json::elements;
+use skein_values::selector::LabelSelector;
+
+use crate::matching::{Expression, Failure, Matcher, Variables, all_hold, conditions_of, variables_of};
+use crate::{Attributes, Request, Version, text};
+
+/// The variables of a policy's expressions, before its own.
+pub(crate) const POLICY_VARIABLES: [&str; 5] = ["object", "oldObject", "request", "params", "namespaceObject"];
+/// The longest message that an expression may give. Of a longer one the fixed message takes the place.
+const MAX_MESSAGE_BYTES: usize = 5 * 1024;
+
+/// A ValidatingAdmissionPolicy.
+#[derive(Debug)]
+pub struct Policy {
+    /// Its name.
+    pub name: String,
+    /// The `apiVersion` and `kind` of its parameters, if it has any.
+    pub param_kind: Option<(String, String)>,
+    fails_open: bool,
+    matcher: Matcher,
+    conditions: Vec<Expression>,
+    /// Each with its whole name, `variables.NAME`.
+    variables: Vec<(String, Expression)>,
+    validations: Vec<Validation>,
+}
+
+#[derive(Debug)]
+struct Validation {
+    expression: Expression,
+    message: String,
+    message_expression: Option<Expression>,
+    reason: &'static str,
+}
+
+/// A ValidatingAdmissionPolicyBinding.
+#[derive(Debug)]
+pub struct Binding {
+    name: String,
+    /// The name of its policy.
+    pub policy: String,
+    param_ref: Value,
+    actions: Value,
+    matcher: Matcher,
+}
+
+/// What a policy has found under one binding.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Findings {
+    /// The first failure, under the action `Deny`.
+    pub refusal: Option<Status>,
+    /// The failures under `Warn`.
+    pub warnings: Vec<String>,
+    /// The failures under `Audit`.
+    pub audited: Vec<String>,
+}
+
+/// The reason and the message of a validation that has failed.
+type Violation = (&'static str, String);
+
+impl Binding {
+    /// Reads one.
+    #[must_use]
+    pub fn of(binding: &Value) -> Self {
+        let (spec, any) = (&binding["spec"], ["*"]);
+        let resources = &spec["matchResources"];
+        let every = json!([{"operations": any, "apiGroups": any, "apiVersions": any, "resources": ["*/*"]}]);
+        let rules = if resources["resourceRules"][0].is_null() { &every } else { &resources["resourceRules"] };
+        Binding {
+            name: text(&binding["metadata"]["name"]).to_owned(),
+            policy: text(&spec["policyName"]).to_owned(),
+            param_ref: spec["paramRef"].clone(),
+            actions: spec["validationActions"].clone(),
+            matcher: Matcher::of(resources, rules),
+        }
+    }
+
+    /// Whether a request is among those that it binds its policy to.
+    #[must_use]
+    pub fn matches(&self, request: &Request<'_>) -> bool {
+        self.matcher.version(request.attributes).is_some() && self.matcher.selects(request)
+    }
+
+    /// The namespace in which its parameters are, if their kind has namespaces.
+    #[must_use]
+    pub fn param_namespace<'a>(&'a self, attributes: &'a Attributes) -> &'a str {
+        self.param_ref["namespace"].as_str().filter(|named| !named.is_empty()).unwrap_or(&attributes.namespace)
+    }
+
+    fn names(&self, param: &Value) -> bool {
+        match text(&self.param_ref["name"]) {
+            "" => LabelSelector::of(&self.param_ref["selector"])
+                .is_ok_and(|selector| selector.matches(&param["metadata"]["labels"])),
+            name => text(&param["metadata"]["name"]) == name,
+        }
+    }
+
+    fn does(&self, action: &str) -> bool {
+        elements(&self.actions).any(|one| text(one) == action)
+    }
+}
+
+/// The whole names of a policy's own variables.
+pub(crate) fn variable_names(spec: &Value) -> Vec<String> {
+    elements(&spec["variables"]).map(|one| format!("variables.{}", text(&one["name"]))).collect()
+}
+
+/// The names that an expression may use after those variables.
+pub(crate) fn visible(names: &[String]) -> Vec<&str> {
+    let mut all: Vec<&str> = POLICY_VARIABLES.to_vec();
+    all.extend(names.iter().map(String::as_str));
+    all
+}
+
+impl Policy {
+    /// Reads and compiles one.
+    #[must_use]
+    pub fn of(policy: &Value) -> Self {
+        let spec = &policy["spec"];
+        let names = variable_names(spec);
+        let all = visible(&names);
+        let variable = |(place, one): (usize, &Value)| {
+            (names[place].clone(), Expression::of(&one["expression"], &visible(&names[..place])))
+        };
+        let validation = |one: &Value| Validation {
+            expression: Expression::of(&one["expression"], &all),
+            message: text(&one["message"]).trim().to_owned(),
+            message_expression: one.get("messageExpression").map(|source| Expression::of(source, &all)),
+            reason: ["Forbidden", "RequestEntityTooLarge", "Unauthorized"]
+                .into_iter()
+                .find(|known| *known == text(&one["reason"]))
+                .unwrap_or("Invalid"),
+        };
+        let kind = &spec["paramKind"];
+        Policy {
+            name: text(&policy["metadata"]["name"]).to_owned(),
+            param_kind: kind
+                .is_object()
+                .then(|| (text(&kind["apiVersion"]).to_owned(), text(&kind["kind"]).to_owned())),
+            fails_open: spec["failurePolicy"] == "Ignore",
+            matcher: Matcher::of(&spec["matchConstraints"], &spec["matchConstraints"]["resourceRules"]),
+            conditions: conditions_of(spec, &POLICY_VARIABLES),
+            variables: elements(&spec["variables"]).enumerate().map(variable).collect(),
+            validations: elements(&spec["validations"]).map(validation).collect(),
+        }
+    }
+
+    /// The version in which it wants to see a request's objects; `None` if its rules do not match.
+    #[must_use]
+    pub fn version<'a>(&self, attributes: &'a Attributes) -> Option<&'a Version> {
+        self.matcher.version(attributes)
+    }
+
+    /// Whether its selectors match. The objects may be in any version.
+    #[must_use]
+    pub fn selects(&self, request: &Request<'_>) -> bool {
+        self.matcher.selects(request)
+    }
+
+    /// Evaluates it. `candidates` are the objects of its `param_kind` in the binding's [`Binding::param_namespace`]; `None`
+    /// if there is no such kind, or no namespace to look in.
+    #[must_use]
+    pub fn judge(&self, binding: &Binding, request: &Request<'_>, candidates: Option<&[&Value]>) -> Findings {
+        let none = Value::Null;
+        let params: Vec<&Value> = match candidates {
+            _ if self.param_kind.is_none() || binding.param_ref.is_null() => vec![&none],
+            Some(candidates) => candidates.iter().copied().filter(|param| binding.names(param)).collect(),
+            None => return self.misconfigured(binding, request, "its paramKind is not served, or needs a namespace"),
+        };
+        if params.is_empty() && binding.param_ref["parameterNotFoundAction"] != "Allow" {
+            return self.misconfigured(binding, request, "no params found, and parameterNotFoundAction is Deny");
+        }
+        let (mut findings, mut budget, described) = (Findings::default(), Budget::default(), request.described());
+        for param in params {
+            let mut variables = variables_of(request, &described);
+            variables.push(("params", skein_cel::Value::json(param)));
+            variables.push(("namespaceObject", skein_cel::Value::json(request.namespace)));
+            for (reason, message) in self.violations(variables, &mut budget) {
+                let note = format!(
+                    "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {message}",
+                    self.name, binding.name
+                );
+                findings.warnings.extend(binding.does("Warn").then(|| note.clone()));
+                findings.audited.extend(binding.does("Audit").then_some(note));
+                if binding.does("Deny") && findings.refusal.is_none() {
+                    findings.refusal = Some(self.refusal(binding, request, reason, &message));
+                }
+            }
+        }
+        findings
+    }
+
+    fn violations<'a>(&'a self, mut variables: Variables<'a>, budget: &mut Budget) -> Vec<Violation> {
+        let failed = |failure: Failure| (!self.fails_open).then_some(("Invalid", failure.0));
+        match all_hold(&self.conditions, &variables, budget) {
+            Ok(true) => {}
+            Ok(false) => return Vec::new(),
+            Err(failure) => return failed(failure).into_iter().collect(),
+        }
+        for (name, expression) in &self.variables {
+            // One that does not compile stays without a value, which fails those who use it.
+            if let Ok(program) = expression.program() {
+                let value = program.evaluate(&variables, budget);
+                variables.push((name.as_str(), value));
+            }
+        }
+        let mut all = Vec::new();
+        for validation in &self.validations {
+            match validation.expression.test(&variables, budget) {
+                Ok(true) => {}
+                Ok(false) => all.push((validation.reason, validation.message(&variables, budget))),
+                Err(failure) => all.extend(failed(failure)),
+            }
+        }
+        all
+    }
+
+    fn misconfigured(&self, binding: &Binding, request: &Request<'_>, why: &str) -> Findings {
+        let why = format!("failed to configure binding: {why}");
+        let refusal = (!self.fails_open).then(|| self.refusal(binding, request, "Invalid", &why));
+        Findings { refusal, ..Findings::default() }
+    }
+
+    fn refusal(&self, binding: &Binding, request: &Request<'_>, reason: &'static str, message: &str) -> Status {
+        let code = match reason {
+            "Unauthorized" => 401,
+            "Forbidden" => 403,
+            "RequestEntityTooLarge" => 413,
+            _ => 422,
+        };
+        let (policy, binding) = (&self.name, &binding.name);
+        let why = format!("ValidatingAdmissionPolicy '{policy}' with binding '{binding}' denied request: {message}");
+        request.attributes.refusal(code, reason, &why)
+    }
+}
+
+impl Validation {
+    fn message<'a>(&'a self, variables: &Variables<'a>, budget: &mut Budget) -> String {
+        let program = self.message_expression.as_ref().and_then(|expression| expression.program().ok());
+        let made = program.and_then(|program| program.text(variables, budget).ok());
+        match made.as_deref().map(str::trim) {
+            Some(made) if (1..=MAX_MESSAGE_BYTES).contains(&made.len()) && !made.contains('\n') => made.to_owned(),
+            _ if self.message.is_empty() => format!("failed expression: {}", self.expression.source),
+            _ => self.message.clone(),
+        }
+    }
+}
