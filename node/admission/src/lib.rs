@@ -6,7 +6,7 @@
 //! 2. Objects of the group `admissionregistration.k8s.io` pass none of them. Otherwise a broken one could not be removed.
 //! 3. A webhook that cannot be asked refuses the write, unless its `failurePolicy` is `Ignore`. Pulling a cable must not
 //!    lift a policy.
-//! 4. A configuration counts only if it has the annotation [`ACTIVE`], which the API adds to every write of it once all
+//! 4. A configuration counts only if it has the annotation [`ACTIVE_ANNOTATION`], which the API adds to every write of it once all
 //!    nodes call webhooks. Earlier releases stored configurations and never called them, and an upgrade alone must not
 //!    begin to refuse writes.
 
@@ -21,17 +21,16 @@ mod webhook;
 pub use policy::{Binding, Findings, Policy};
 pub use request::{Attributes, Operation, Request, Version};
 use serde_json::Value;
+use skein_values::extension::ACTIVE_ANNOTATION;
 pub use webhook::{CallError, Verdict, Webhook};
 
 /// The group of webhook configurations, policies and their bindings.
 pub const GROUP: &str = "admissionregistration.k8s.io";
-/// The annotation of a webhook configuration or an APIService that is acted on.
-pub const ACTIVE: &str = "skein.dev/active";
 
 /// Whether a webhook configuration or an APIService is acted on.
 #[must_use]
 pub fn is_active(object: &Value) -> bool {
-    object["metadata"]["annotations"][ACTIVE] == "true"
+    object["metadata"]["annotations"][ACTIVE_ANNOTATION] == "true"
 }
 
 /// A string; empty if there is none.

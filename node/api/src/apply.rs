@@ -10,6 +10,7 @@ use skein_kube::apply::{Applied, ApplyOptions, onto};
 use skein_kube::status::Status;
 
 use super::access;
+use super::admit::built_in;
 use super::answer::Answer;
 use super::backend::Rendered;
 use super::read;
@@ -68,13 +69,14 @@ struct Step {
 
 impl Step {
     async fn carry_out(self, shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
-        let Step { current, prepared, change } = self;
+        let Step { current, mut prepared, change } = self;
         let Some(current) = current else {
             // Permission to patch does not imply permission to create.
             let namespace = &target.object.namespace;
             let creates = access::on_object(target.resource, "create", namespace, target.name(), None);
             access::permit(shell, &asked.call.caller.user, &creates).await?;
             let owner = write::owner(shell, target.resource, &target.object.namespace).await?;
+            Box::pin(built_in::mutate(shell, asked, target, None, &mut prepared)).await?;
             return write::create_prepared(shell, asked, target.resource, owner, prepared, change).await;
         };
         let after = write::update(shell, asked, target, &current, prepared, change).await?;

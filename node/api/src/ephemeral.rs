@@ -12,6 +12,7 @@ use skein_kube::status::Status;
 use skein_model::ephemeral::{EPHEMERAL_FIELD, stored};
 use skein_model::request::WriteOp;
 
+use super::admit::built_in;
 use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::Rendered;
 use super::read::{self, object_answer};
@@ -31,7 +32,7 @@ pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
     };
     let shown = Versioned { value: &current.value, version: shell.hub.version_of(current.stamp) }.to_value();
     let (content_type, body, fields) = (asked.content_type(), &asked.call.body, options.field_validation);
-    let (new, version, repeated) = if asked.call.method == Method::PUT {
+    let (mut new, version, repeated) = if asked.call.method == Method::PUT {
         let (new, repeated) = body::read(content_type, body, fields)?;
         let version = new["metadata"]["resourceVersion"].as_str().map(str::to_owned);
         (new, version, repeated)
@@ -45,6 +46,11 @@ pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
         return Err(Status::bad_request(message));
     }
     let if_heads = lock(shell, target, &current, version.as_deref())?;
+    let (path, mut listed) = (["spec", "ephemeralContainers"], new["spec"]["ephemeralContainers"].clone());
+    Box::pin(built_in::field(shell, asked, target, &current, (&path[..], &mut listed))).await?;
+    if let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut).filter(|_| !listed.is_null()) {
+        spec.insert("ephemeralContainers".to_owned(), listed);
+    }
     let (all, mut warnings) = ephemeral_containers(target.resource, &current.value, &new, fields)?;
     warnings.extend(repeated);
     if options.dry_run {

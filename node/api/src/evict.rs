@@ -16,6 +16,7 @@ use skein_kube::status::{self, Cause, Details, Status};
 use skein_model::objects::{budget, volume_claim};
 use skein_model::request::WriteOp;
 
+use super::admit::built_in;
 use super::answer::{Answer, status_answer};
 use super::backend::{ApiRef, Rendered};
 use super::read;
@@ -30,6 +31,7 @@ use super::write::{RACES_LIMIT, send, until_shown_again};
 /// 429 while a volume of the pod is being moved or a budget does not allow it, else as a deletion.
 pub(super) async fn evict(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let mut body = body::decode(asked.content_type(), &asked.call.body)?;
+    Box::pin(built_in::of_other_kind(shell, asked, target, &mut body, &Value::Null)).await?;
     let mut options = read_delete_options(body["deleteOptions"].take())?;
     options.dry_run |= asked.write_options()?.dry_run;
     let current = read::object(shell, target).await?;

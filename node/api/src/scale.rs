@@ -14,6 +14,7 @@ use skein_kube::resource::Subresource;
 use skein_kube::schema::workload::SCALE;
 use skein_kube::status::Status;
 
+use super::admit::built_in;
 use super::answer::{Answer, Versioned, add_warnings, json_answer};
 use super::backend::Rendered;
 use super::routes::{ApiRequest, Target};
@@ -64,7 +65,10 @@ async fn applied(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) ->
     let options = ApplyOptions::of_query(asked.query.iter())?.of_part(Subresource::Scale);
     // Applying a scale never creates the object.
     let current = read::object(shell, target).await?;
-    let body = applied_scale(target.resource, &current.value, &asked.call.body)?;
+    let mut body = applied_scale(target.resource, &current.value, &asked.call.body)?;
+    let mut scale = scale_of(target.resource, &current.value)?;
+    scale["spec"]["replicas"] = body["spec"]["replicas"].clone();
+    body["spec"]["replicas"] = admitted(shell, asked, target, &current, scale).await?["spec"]["replicas"].clone();
     let (namespace, name) = (&*target.object.namespace, target.name());
     let applied = Applied::read(target.resource, namespace, name, body.to_string().as_bytes(), &options)?;
     let written = apply::apply_read(shell, asked, target, &applied, &options).await?;
@@ -90,7 +94,7 @@ async fn set(
     lock: Option<Vec<WriteId>>,
 ) -> Result<Answer, Status> {
     let options = asked.write_options()?;
-    let scaled = with_scale(target.resource, &current.value, scale)?;
+    let scaled = admitted(shell, asked, target, current, scale).await?;
     let checked = check_update(target.resource, &current.value, scaled, options.field_validation)?;
     let prepared = Prepared {
         name: target.name().to_owned(),
@@ -105,6 +109,19 @@ async fn set(
     let change = Change { if_heads: lock, ..Change::default() };
     let after = update(shell, asked, target, current, prepared, change).await?;
     answer(shell, target, &after.object, &after.warnings)
+}
+
+/// The object with the count of a Scale that has passed webhooks and policies.
+async fn admitted(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    current: &Rendered,
+    mut scale: Value,
+) -> Result<Value, Status> {
+    let old = scale_of(target.resource, &current.value)?;
+    Box::pin(built_in::of_other_kind(shell, asked, target, &mut scale, &old)).await?;
+    with_scale(target.resource, &current.value, scale)
 }
 
 fn answer(shell: &Shell, target: &Target, current: &Rendered, warnings: &[String]) -> Result<Answer, Status> {

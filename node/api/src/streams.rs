@@ -11,6 +11,7 @@
 //! | consoles in browsers | WebSocket `base64.channel.k8s.io`, `v4.base64.channel.k8s.io` | the same in letters |
 
 pub mod channels;
+mod connect;
 mod containers;
 mod forward;
 pub mod frame;
@@ -27,9 +28,9 @@ use axum::extract::ws::{WebSocket, WebSocketUpgrade};
 use axum::http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skein_kube::authorize::Action;
-use skein_kube::resource::Subresource;
+use skein_kube::resource::{PODS, Subresource};
 use skein_kube::status::Status;
 use skein_model::release::THIRD_RELEASE;
 use skein_runtime::{ExecOptions, SessionError, StdStreams};
@@ -37,12 +38,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::connect::connect;
 use self::forward::Target;
 use self::request::{SessionRequest, Wanted};
 use self::session::{OpenError, Session};
 use self::spdy::Expected;
+use super::admit::built_in;
 use super::answer::{Answer, too_many};
-use super::backend::Rendered;
+use super::backend::{ApiRef, Rendered};
 use super::logs;
 use super::query::Query;
 use super::routes::ApiRequest;
@@ -75,6 +78,7 @@ pub async fn serve(
     pod: &Rendered,
     part: Subresource,
 ) -> Result<Answer, Status> {
+    Box::pin(admit(shell, asked, &pod.value, part)).await?;
     let forwards = part == Subresource::PortForward;
     let (sockets, streams): (&[&'static str], _) =
         if forwards { (&FORWARD_SOCKETS, FORWARD_STREAMS) } else { (&channels::PROTOCOLS, TERMINAL_STREAMS) };
@@ -95,6 +99,25 @@ pub async fn serve(
         Client::Terminal(session::open(&*shell.backend, node, &request).await?, expected)
     };
     Ok(upgrade.begin(shell, asked.call, client, permit))
+}
+
+/// Shows the session's options to webhooks and policies.
+async fn admit(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, part: Subresource) -> Result<(), Status> {
+    let query = &asked.query;
+    let mut options = json!({"kind": "PodPortForwardOptions"});
+    if part != Subresource::PortForward {
+        let kind = if part == Subresource::Exec { "PodExecOptions" } else { "PodAttachOptions" };
+        options = json!({"kind": kind, "container": query.get("container").unwrap_or("")});
+        for stream in ["stdin", "stdout", "stderr", "tty"] {
+            options[stream] = query.flag(stream)?.into();
+        }
+    }
+    if part == Subresource::Exec {
+        options["command"] = query.iter().filter(|(field, _)| *field == "command").map(|(_, word)| word).collect();
+    }
+    let [namespace, name] = ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""));
+    let object = ApiRef { kind: PODS.kind(), namespace: namespace.into(), name: name.into() };
+    built_in::connection(shell, asked.call, &super::routes::Target { resource: &PODS, object }, options).await
 }
 
 /// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.

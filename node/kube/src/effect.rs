@@ -13,10 +13,6 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let kind = resource.kind_name;
     let nothing = match kind {
         "CSIDriver" | "CSIStorageCapacity" => "has no CSI drivers",
-        "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => {
-            "does not ask webhooks; what they would refuse or change is written as it is"
-        }
-        "APIService" => "serves its own groups alone; nothing is asked of that server",
         _ => return None,
     };
     Some(format!("skein stores this {kind} but {nothing}"))
@@ -52,8 +48,9 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
 /// Whether skein derives this resource's status, regardless of client writes.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
-    // These may also get theirs from another load balancer or proxy.
-    let is_shared = resource.stored_kind == kind::SERVICE_KIND || resource.kind_name == "Ingress";
+    // These may also get theirs from another load balancer or proxy, or from the API itself.
+    let is_shared =
+        resource.stored_kind == kind::SERVICE_KIND || matches!(resource.kind_name, "APIService" | "Ingress");
     resource.subresource("status").is_some() && is_acted_on(resource) && !is_shared
 }
 

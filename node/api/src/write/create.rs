@@ -5,10 +5,11 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use serde_json::json;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
-use skein_kube::admission::{Prepared, prepare_create};
+use skein_kube::admission::{Prepared, WriteOptions, prepare_create};
 use skein_kube::convert;
 use skein_kube::resource::{self, NAMESPACES, Resource};
 use skein_kube::status::{Cause, Status};
+use skein_kube::structure::FieldValidation;
 use skein_kube::time::rfc3339;
 use skein_model::objects::data;
 use skein_model::request::WriteOp;
@@ -18,6 +19,7 @@ use tokio::sync::broadcast::error::TryRecvError;
 use super::Change;
 use super::submit::{edits, random_bytes, send_as};
 use crate::access::{escalate, pod_account};
+use crate::admit::{built_in, configured};
 use crate::answer::{Answer, add_warnings, json_answer};
 use crate::backend::{ApiRef, ProjectedChange, Rendered};
 use crate::read::{self, object_answer};
@@ -47,9 +49,16 @@ pub async fn create(
     }
     let namespace = namespace.unwrap_or_default();
     let options = asked.write_options()?;
+    let mutated = Box::pin(built_in::mutate_body(shell, asked, resource, &namespace)).await?;
+    // Unknown fields that a webhook adds are not the client's mistake.
+    let lenient = WriteOptions { field_validation: FieldValidation::Ignore, ..options };
+    let (body, content_type, options) = match &mutated {
+        Some(body) => (body.as_bytes(), Some("application/json"), lenient),
+        None => (&asked.call.body[..], asked.content_type(), options),
+    };
     for draw in 1.. {
-        let (suffix, body) = (random_letters()?, &asked.call.body);
-        let prepared = prepare_create(resource, &namespace, body, asked.content_type(), &options, &suffix)?;
+        let suffix = random_letters()?;
+        let prepared = prepare_create(resource, &namespace, body, content_type, &options, &suffix)?;
         let owner = owner(shell, resource, &namespace).await?;
         let drawn = prepared.object["metadata"]["generateName"].is_string() && prepared.name.ends_with(&suffix);
         match create_prepared(shell, asked, resource, owner, prepared, Change::default()).await {
@@ -89,6 +98,9 @@ pub async fn create_prepared(
     prepared.warnings.extend(claims::admit(shell, &target, &mut prepared.object).await?);
     prepared.warnings.extend(copies::admit(shell, &target, None, &prepared.object).await?);
     limits::admit(shell, &target, None, &mut prepared.object).await?;
+    prepared.warnings.extend(configured::admit(shell, asked.call, &target, None, &mut prepared.object).await?);
+    // Before the turn at the quotas, which a webhook that hangs must not hold.
+    Box::pin(built_in::validate(shell, asked, &target, None, &prepared.object)).await?;
     let _turn = quotas::admit(shell, &target, None, &prepared.object).await?;
     prepared.warnings.extend(services::admit(shell, &target, None, &mut prepared.object).await?);
     prepared.warnings.extend(services::without_network(shell, resource).await?);

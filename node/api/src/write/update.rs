@@ -15,6 +15,7 @@ use skein_model::slot::SLOT_KIND;
 use super::Change;
 use super::submit::{edits, send_as};
 use crate::access::escalate;
+use crate::admit::{built_in, configured};
 use crate::answer::{Answer, add_warnings};
 use crate::backend::Rendered;
 use crate::read::{self, object_answer};
@@ -50,10 +51,11 @@ pub async fn update(
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
-    prepared: Prepared,
+    mut prepared: Prepared,
     change: Change,
 ) -> Result<After, Status> {
     let resource = target.resource;
+    Box::pin(built_in::mutate(shell, asked, target, Some(current), &mut prepared)).await?;
     let Prepared { object: mut new, mut warnings, dry_run, .. } = prepared;
     let Change { if_heads, notes, operation } = change;
     // Warn only when this write causes the condition.
@@ -65,6 +67,7 @@ pub async fn update(
     escalate::may_store(shell, &asked.call.caller.user, target, Some(&current.value), &new).await?;
     let Some(key) = current.key.clone() else {
         if derived::is_derived(resource, current) {
+            Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
             let prepared = Prepared { object: new, warnings, ..prepared };
             return derived::write_over(shell, asked, target, current, prepared, (notes, operation)).await;
         }
@@ -72,6 +75,9 @@ pub async fn update(
     };
     warnings.extend(copies::admit(shell, target, Some(current), &new).await?);
     limits::admit(shell, target, Some(current), &mut new).await?;
+    warnings.extend(configured::admit(shell, asked.call, target, Some(&*current.value), &mut new).await?);
+    // Before the turn at the quotas, which a webhook that hangs must not hold.
+    Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
     let _turn = quotas::admit(shell, target, Some(current), &new).await?;
     warnings.extend(services::admit(shell, target, Some(current), &mut new).await?);
     let mut old = storable(resource, &current.value);

@@ -1,0 +1,293 @@
+//! Asks webhooks and policies about a request. The rules are in `skein-admission`; `built_in` applies them to built-in kinds.
+//!
+//! Replicated changes and what controllers write do not come by here. The daemon's own requests do, and pass: a restore
+//! must not need the webhooks that it is about to bring back.
+
+pub(crate) mod built_in;
+pub(crate) mod configured;
+
+use std::borrow::Cow;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use serde_json::{Map, Value};
+pub use skein_admission::{Attributes, Operation, Version};
+use skein_admission::{Binding, CallError, Policy, Request, Verdict};
+use skein_crdt_state::Kind;
+use skein_kube::resource::{self, NAMESPACES};
+use skein_kube::status::Status;
+
+use self::configured::Hook;
+use super::answer::{Answer, add_warnings, failure};
+use super::backend::{ApiRef, Rendered};
+use super::dial::text;
+use super::query::Query;
+use super::shell::{Call, Origin, Shell};
+use super::write::random_bytes;
+
+/// The header of the daemon's own requests. It counts only on the socket, whose user may remove any webhook anyway.
+pub const OWN_REQUEST_HEADER: &str = "skein-own-request";
+/// The most warnings that are kept for one request.
+const WARNINGS_LIMIT: usize = 64;
+/// The kind that definitions of custom kinds are stored under.
+const DEFINITION_KIND: &str = "customresourcedefinitions.apiextensions.k8s.io";
+
+tokio::task_local! {
+    /// The warnings of the request that this task serves. They go with a refusal too, which has no room for them.
+    static WARNINGS: Arc<Mutex<Vec<String>>>;
+}
+
+/// Converts objects between the equivalent versions of one resource.
+pub trait Convert: Sync {
+    /// The object, which is in the version that its `apiVersion` names, in another version.
+    fn convert<'a>(&'a self, object: &'a Value, to: &'a Version) -> BoxFuture<'a, Result<Value, Status>>;
+}
+
+/// Serves a request, and adds the warnings of webhooks and policies to whatever comes of it.
+pub(crate) fn with_warnings(
+    work: impl Future<Output = Result<Answer, Status>>,
+) -> impl Future<Output = Result<Answer, Status>> {
+    let all = Arc::new(Mutex::new(Vec::new()));
+    WARNINGS.scope(all.clone(), work).map(move |result| {
+        let all = all.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.is_empty() {
+            return result;
+        }
+        let mut answer = result.unwrap_or_else(|status| failure(&status));
+        add_warnings(answer.headers_mut(), all.iter());
+        Ok(answer)
+    })
+}
+
+/// Each is kept once, since a write that loses a race is admitted again.
+fn warn(warnings: Vec<String>) {
+    // Outside a client's request there is nobody to tell.
+    let Ok(all) = WARNINGS.try_with(Arc::clone) else { return };
+    let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
+    for warning in warnings {
+        if all.len() < WARNINGS_LIMIT && !all.contains(&warning) {
+            all.push(warning);
+        }
+    }
+}
+
+fn is_own(call: &Call) -> bool {
+    match call.origin {
+        Origin::Socket => call.header(OWN_REQUEST_HEADER).is_some(),
+        Origin::Peer(_) => true,
+        Origin::Network(_) => false,
+    }
+}
+
+/// Whether there is any webhook or policy. If not, a write need not prepare anything for them.
+///
+/// # Errors
+/// When the daemon stops.
+pub async fn is_needed(shell: &Shell, call: &Call) -> Result<bool, Status> {
+    Ok(!is_own(call) && configured::now(shell).await?.admits())
+}
+
+/// [`Attributes::options`] of a create or an update.
+#[must_use]
+pub fn write_options(query: &Query) -> Value {
+    let given = query.iter().filter(|(field, _)| matches!(*field, "fieldManager" | "fieldValidation"));
+    Value::Object(given.map(|(field, value)| (field.to_owned(), Value::from(value))).collect::<Map<_, _>>())
+}
+
+/// Lets the mutating webhooks change `object`, and says whether they did. Both objects are whole, in the request's version;
+/// `object` is null for a deletion and `old` for a creation. The caller prunes, defaults and validates the result.
+///
+/// # Errors
+/// When a webhook refuses, or fails under `failurePolicy: Fail`.
+pub fn mutate<'a>(
+    shell: &'a Shell,
+    call: &'a Call,
+    attributes: &'a Attributes,
+    object: &'a mut Value,
+    old: &'a Value,
+    convert: &'a dyn Convert,
+) -> BoxFuture<'a, Result<bool, Status>> {
+    Box::pin(async move {
+        let configured = configured::now(shell).await?;
+        let hooks = matching(&configured.mutating, attributes);
+        if hooks.is_empty() || is_own(call) {
+            return Ok(false);
+        }
+        let run = Run::of(shell, attributes, convert).await?;
+        // How many changes there were, and how many of them each webhook has seen that wants to see later ones.
+        let (mut changes, mut seen) = (0_usize, Vec::new());
+        for hook in hooks {
+            let Some(verdict) = run.ask(hook, object, old, true).await? else { continue };
+            changes += usize::from(run.follow(verdict, object).await?);
+            if hook.webhook.is_reinvoked {
+                seen.push((hook, changes));
+            }
+        }
+        for (hook, count) in seen {
+            if count < changes
+                && let Some(verdict) = run.ask(hook, object, old, true).await?
+            {
+                changes += usize::from(run.follow(verdict, object).await?);
+            }
+        }
+        Ok(changes > 0)
+    })
+}
+
+/// Asks the policies and the validating webhooks. The objects are as for [`mutate`], and `object` is valid.
+///
+/// # Errors
+/// When one of them refuses, or fails under `failurePolicy: Fail`.
+pub fn validate<'a>(
+    shell: &'a Shell,
+    call: &'a Call,
+    attributes: &'a Attributes,
+    object: &'a Value,
+    old: &'a Value,
+    convert: &'a dyn Convert,
+) -> BoxFuture<'a, Result<(), Status>> {
+    Box::pin(async move {
+        let configured = configured::now(shell).await?;
+        let hooks = matching(&configured.validating, attributes);
+        let has_policy = configured.policies.iter().any(|(policy, _)| policy.version(attributes).is_some());
+        if (hooks.is_empty() && !has_policy) || is_own(call) {
+            return Ok(());
+        }
+        let run = Run::of(shell, attributes, convert).await?;
+        for (policy, bindings) in &configured.policies {
+            run.judge(policy, bindings, object, old).await?;
+        }
+        let mut calls = Vec::new();
+        for hook in hooks {
+            calls.push(run.ask(hook, object, old, false));
+        }
+        let mut outcome = Ok(());
+        for asked in join_all(calls).await {
+            if let Some(verdict) = asked? {
+                warn(verdict.warnings);
+                outcome = outcome.and(verdict.outcome.map(drop));
+            }
+        }
+        outcome
+    })
+}
+
+fn matching<'a>(hooks: &'a [Hook], attributes: &Attributes) -> Vec<&'a Hook> {
+    hooks.iter().filter(|hook| hook.webhook.version(attributes).is_some()).collect()
+}
+
+/// What all webhooks and policies share of one request.
+struct Run<'a> {
+    shell: &'a Shell,
+    attributes: &'a Attributes,
+    convert: &'a dyn Convert,
+    namespace: Arc<Value>,
+}
+
+impl<'a> Run<'a> {
+    async fn of(shell: &'a Shell, attributes: &'a Attributes, convert: &'a dyn Convert) -> Result<Self, Status> {
+        let mut namespace = Arc::new(Value::Null);
+        if !attributes.namespace.is_empty() {
+            let name = attributes.namespace.as_str();
+            let found = shell.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.into() });
+            namespace = found.await?.ok_or_else(|| Status::not_found(&NAMESPACES, name))?.value.clone();
+        }
+        Ok(Run { shell, attributes, convert, namespace })
+    }
+
+    fn request<'r>(&'r self, version: &'r Version, object: &'r Value, old: &'r Value) -> Request<'r> {
+        Request { attributes: self.attributes, version, object, old, namespace: &self.namespace }
+    }
+
+    async fn in_version<'v>(&self, object: &'v Value, version: &Version) -> Result<Cow<'v, Value>, Status> {
+        let is_there = object["apiVersion"].as_str().is_none_or(|found| found == version.api_version());
+        if is_there || self.attributes.kind_version.is_some() {
+            return Ok(Cow::Borrowed(object));
+        }
+        self.convert.convert(object, version).await.map(Cow::Owned)
+    }
+
+    /// Calls a webhook; `None` if the request is not for it.
+    async fn ask(&self, hook: &Hook, object: &Value, old: &Value, mutates: bool) -> Result<Option<Verdict>, Status> {
+        let (webhook, attributes) = (&hook.webhook, self.attributes);
+        let Some(version) = webhook.version(attributes) else { return Ok(None) };
+        if !webhook.selects(&self.request(&attributes.version, object, old)) {
+            return Ok(None);
+        }
+        if let Some(why) = &hook.why_inactive {
+            warn(vec![why.clone()]);
+            return Ok(None);
+        }
+        let (object, old) = (self.in_version(object, version).await?, self.in_version(old, version).await?);
+        let review = match webhook.review(&self.request(version, &object, &old), &random_uid()?) {
+            Ok(Some(review)) => review,
+            Ok(None) => return Ok(None),
+            Err(error) => return Ok(Some(webhook.failed(attributes, &error))),
+        };
+        let verdict = match hook.client.post(self.shell, &review, webhook.timeout_s).await {
+            Ok(answer) => webhook.verdict(&review, &answer, mutates),
+            Err(error) => Err(CallError::Unanswered(error.to_string())),
+        };
+        Ok(Some(verdict.unwrap_or_else(|error| webhook.failed(attributes, &error))))
+    }
+
+    /// Takes on what a mutating webhook has answered, and says whether the object has changed.
+    async fn follow(&self, verdict: Verdict, object: &mut Value) -> Result<bool, Status> {
+        warn(verdict.warnings);
+        let Some(patched) = verdict.outcome? else { return Ok(false) };
+        *object = self.in_version(&patched, &self.attributes.version).await?.into_owned();
+        Ok(true)
+    }
+
+    async fn judge(&self, policy: &Policy, bindings: &[Binding], object: &Value, old: &Value) -> Result<(), Status> {
+        let Some(version) = policy.version(self.attributes) else { return Ok(()) };
+        let asked = self.request(&self.attributes.version, object, old);
+        for binding in bindings {
+            if !(policy.selects(&asked) && binding.matches(&asked)) {
+                continue;
+            }
+            let (object, old) = (self.in_version(object, version).await?, self.in_version(old, version).await?);
+            let params = self.params(policy, binding).await?;
+            let params: Option<Vec<&Value>> = params.as_ref().map(|all| all.iter().map(|one| &*one.value).collect());
+            let findings = policy.judge(binding, &self.request(version, &object, &old), params.as_deref());
+            for note in findings.audited {
+                let Attributes { user, resource, namespace, name, .. } = self.attributes;
+                tracing::warn!(user = %user.name, %resource, %namespace, object = %name, "{note}");
+            }
+            warn(findings.warnings);
+            if let Some(refusal) = findings.refusal {
+                return Err(refusal);
+            }
+        }
+        Ok(())
+    }
+
+    /// The objects among which a binding's parameters are; `None` if there is nowhere to look.
+    async fn params(&self, policy: &Policy, binding: &Binding) -> Result<Option<Vec<Arc<Rendered>>>, Status> {
+        let Some((api_version, kind)) = &policy.param_kind else { return Ok(None) };
+        let Some((kind, is_namespaced)) = stored_kind(self.shell, api_version, kind).await? else { return Ok(None) };
+        let namespace = is_namespaced.then(|| binding.param_namespace(self.attributes));
+        if namespace == Some("") {
+            return Ok(None);
+        }
+        Ok(Some(self.shell.backend.list(kind, namespace.map(Arc::from)).await?))
+    }
+}
+
+/// The kind that objects are stored under, and whether they are in namespaces.
+async fn stored_kind(shell: &Shell, api_version: &str, kind: &str) -> Result<Option<(Kind, bool)>, Status> {
+    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    if let Some(row) = resource::SERVED.iter().find(|row| row.group == group && row.kind_name == kind) {
+        return Ok(Some((row.kind(), row.namespaced)));
+    }
+    let definitions = shell.backend.list(Kind::new(DEFINITION_KIND), None).await?;
+    let mut all = definitions.iter().map(|one| &*one.value);
+    let found = all.find(|one| text(&one["spec"]["group"]) == group && text(&one["spec"]["names"]["kind"]) == kind);
+    Ok(found.map(|one| (Kind::new(text(&one["metadata"]["name"])), one["spec"]["scope"] == "Namespaced")))
+}
+
+fn random_uid() -> Result<String, Status> {
+    let digits = hex::encode(random_bytes::<16>()?);
+    Ok([&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-"))
+}

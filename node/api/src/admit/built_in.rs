@@ -1,0 +1,304 @@
+//! Shows the requests for built-in kinds to webhooks and policies, as whole objects in the version that was asked for.
+//!
+//! A request is admitted once, as what its path names. A write of `/scale` is no update of its Deployment, and an eviction is
+//! no deletion, although they are stored by the same code.
+
+use axum::http::Method;
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+use skein_kube::admission::{DeleteOptions, Prepared, Propagation, check_new, check_update};
+use skein_kube::resource::{self, Resource};
+use skein_kube::status::Status;
+use skein_kube::structure::{FieldValidation, normalise};
+use skein_kube::{body, convert, defaults};
+
+use super::{Attributes, Convert, Operation, Version, is_needed, warn, write_options};
+use crate::answer::Versioned;
+use crate::backend::{ApiRef, Rendered};
+use crate::dial::text;
+use crate::query::decode_part;
+use crate::routes::{ApiRequest, Target};
+use crate::shell::{Call, Shell};
+use crate::write::dry_update;
+
+/// One request that webhooks or policies may be asked about.
+struct Gate<'a> {
+    shell: &'a Shell,
+    call: &'a Call,
+    resource: &'static Resource,
+    attributes: Attributes,
+}
+
+impl<'a> Gate<'a> {
+    /// `None` if there is nobody to ask.
+    async fn of(
+        shell: &'a Shell,
+        call: &'a Call,
+        target: &Target,
+        operation: Operation,
+    ) -> Result<Option<Self>, Status> {
+        if !is_needed(shell, call).await? {
+            return Ok(None);
+        }
+        let resource = target.resource;
+        let others = resource::SERVED.iter().filter(|row| row.stored_kind == resource.stored_kind && **row != resource);
+        // The parts of `/apis/GROUP/VERSION/namespaces/NAMESPACE/PLURAL/NAME`, of which the first is empty.
+        let parts = 5 + usize::from(!resource.group.is_empty()) + 2 * usize::from(resource.namespaced);
+        let attributes = Attributes {
+            operation,
+            version: Version::new(resource.group, resource.version),
+            equivalents: others.map(|row| Version::new(row.group, row.version)).collect(),
+            resource: resource.plural.to_owned(),
+            subresource: decode_part(call.path().split('/').nth(parts).unwrap_or(""))?,
+            kind: resource.kind_name.to_owned(),
+            kind_version: None,
+            namespace: target.object.namespace.to_string(),
+            name: target.name().to_owned(),
+            user: call.caller.user.clone(),
+            dry_run: false,
+            options: Value::Null,
+        };
+        Ok(Some(Gate { shell, call, resource, attributes }))
+    }
+
+    async fn of_write(
+        shell: &'a Shell,
+        asked: &ApiRequest<'a>,
+        target: &Target,
+        operation: Operation,
+    ) -> Result<Option<Self>, Status> {
+        let Some(mut gate) = Gate::of(shell, asked.call, target, operation).await? else { return Ok(None) };
+        gate.attributes.dry_run = asked.write_options()?.dry_run;
+        gate.attributes.options = write_options(&asked.query);
+        Ok(Some(gate))
+    }
+
+    /// For storing an object; `None` also if that is a step of another request.
+    async fn of_object(
+        shell: &'a Shell,
+        asked: &ApiRequest<'a>,
+        target: &Target,
+        current: Option<&Rendered>,
+    ) -> Result<Option<Self>, Status> {
+        if asked.call.method == Method::DELETE || asked.call.method == Method::POST && current.is_some() {
+            return Ok(None);
+        }
+        let operation = if current.is_some() { Operation::Update } else { Operation::Create };
+        let gate = Gate::of_write(shell, asked, target, operation).await?;
+        Ok(gate.filter(|gate| gate.attributes.subresource.is_empty()))
+    }
+
+    fn shown(&self, stored: Value) -> Value {
+        convert::from_stored(self.resource, &stored).unwrap_or(stored)
+    }
+
+    fn old(&self, current: &Rendered) -> Value {
+        self.shown(Versioned { value: &current.value, version: self.shell.hub.version_of(current.stamp) }.to_value())
+    }
+
+    /// The new object and the old one, from the fields that are to be stored.
+    fn objects(&self, current: Option<&Rendered>, mut fields: Value) -> (Value, Value) {
+        let Some(current) = current else {
+            let stored = resource::of_kind(&self.resource.kind()).unwrap_or(self.resource);
+            self.identify(stored, &mut fields);
+            fields["metadata"]["name"] = json!(self.attributes.name);
+            return (self.shown(fields), Value::Null);
+        };
+        (self.old(&dry_update(current, fields)), self.old(current))
+    }
+
+    fn identify(&self, resource: &Resource, object: &mut Value) {
+        object["apiVersion"] = json!(resource.api_version());
+        object["kind"] = json!(resource.kind_name);
+        if resource.namespaced {
+            object["metadata"]["namespace"] = json!(self.attributes.namespace);
+        }
+    }
+
+    async fn mutate(&self, object: &mut Value, old: &Value) -> Result<bool, Status> {
+        super::mutate(self.shell, self.call, &self.attributes, object, old, self).await
+    }
+
+    async fn validate(&self, object: &Value, old: &Value) -> Result<(), Status> {
+        super::validate(self.shell, self.call, &self.attributes, object, old, self).await
+    }
+
+    async fn pass(&self, object: &mut Value, old: &Value) -> Result<bool, Status> {
+        let is_changed = self.mutate(object, old).await?;
+        self.validate(object, old).await?;
+        Ok(is_changed)
+    }
+}
+
+impl Convert for Gate<'_> {
+    fn convert<'a>(&'a self, object: &'a Value, to: &'a Version) -> BoxFuture<'a, Result<Value, Status>> {
+        let row = |api_version: &str| {
+            let mut rows = resource::SERVED.iter().copied().filter(|row| row.stored_kind == self.resource.stored_kind);
+            rows.find(|row| row.api_version() == api_version).unwrap_or(self.resource)
+        };
+        let (from, to) = (row(text(&object["apiVersion"])), row(&to.api_version()));
+        let stored = convert::to_stored(from, None, object.clone());
+        let mut shown = convert::from_stored(to, &stored).unwrap_or(stored);
+        shown["apiVersion"] = json!(to.api_version());
+        Box::pin(std::future::ready(Ok(shown)))
+    }
+}
+
+/// The body of a create as JSON, if webhooks have changed it. They see it before it is validated or gets a generated name.
+pub(crate) async fn mutate_body(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    resource: &'static Resource,
+    namespace: &str,
+) -> Result<Option<String>, Status> {
+    let object = ApiRef { kind: resource.kind(), namespace: namespace.into(), name: "".into() };
+    let target = Target { resource, object };
+    let Some(mut gate) = Gate::of_object(shell, asked, &target, None).await? else { return Ok(None) };
+    let how = asked.write_options()?.field_validation;
+    let (mut object, mut warnings) = body::read(asked.content_type(), &asked.call.body, how)?;
+    let agrees = |found: &Value, expected: &str| [expected, ""].contains(&text(found));
+    let is_of_path = agrees(&object["apiVersion"], &resource.api_version())
+        && agrees(&object["kind"], resource.kind_name)
+        && (!resource.namespaced || agrees(&object["metadata"]["namespace"], namespace));
+    // Such a body is refused next.
+    let Some(fields) = object.as_object_mut().filter(|_| is_of_path) else { return Ok(None) };
+    let findings = normalise(resource.schema, fields, how);
+    if !findings.problems.is_empty() {
+        return Err(Status::undecodable(resource, &findings.problems));
+    }
+    defaults::fill(resource, fields);
+    gate.identify(resource, &mut object);
+    gate.attributes.name = text(&object["metadata"]["name"]).to_owned();
+    if !gate.mutate(&mut object, &Value::Null).await? {
+        return Ok(None);
+    }
+    // The unknown fields are no longer there to be warned of.
+    warnings.extend(findings.warnings);
+    warn(warnings);
+    Ok(Some(object.to_string()))
+}
+
+/// Lets webhooks change an object that was replaced, patched or applied, and validates it again.
+pub(crate) async fn mutate(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    current: Option<&Rendered>,
+    prepared: &mut Prepared,
+) -> Result<(), Status> {
+    let Some(gate) = Gate::of_object(shell, asked, target, current).await? else { return Ok(()) };
+    let (mut object, old) = gate.objects(current, prepared.object.clone());
+    if !gate.mutate(&mut object, &old).await? {
+        return Ok(());
+    }
+    let checked = match current {
+        Some(current) => check_update(target.resource, &current.value, object, FieldValidation::Ignore)?,
+        None => check_new(target.resource, object, FieldValidation::Ignore)?,
+    };
+    prepared.object = checked.object;
+    for warning in checked.warnings {
+        if !prepared.warnings.contains(&warning) {
+            prepared.warnings.push(warning);
+        }
+    }
+    Ok(())
+}
+
+/// Asks policies and validating webhooks about the fields that are to be stored.
+pub(crate) async fn validate(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    current: Option<&Rendered>,
+    new: &Value,
+) -> Result<(), Status> {
+    let Some(gate) = Gate::of_object(shell, asked, target, current).await? else { return Ok(()) };
+    let (object, old) = gate.objects(current, new.clone());
+    gate.validate(&object, &old).await
+}
+
+/// Admits a deletion.
+pub(crate) async fn deletion(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    current: &Rendered,
+    options: &DeleteOptions,
+) -> Result<(), Status> {
+    let gate = Gate::of(shell, asked.call, target, Operation::Delete).await?;
+    let Some(mut gate) = gate.filter(|_| asked.call.method == Method::DELETE) else { return Ok(()) };
+    gate.attributes.dry_run = options.dry_run;
+    gate.attributes.options = delete_options(options);
+    gate.pass(&mut Value::Null, &gate.old(current)).await.map(drop)
+}
+
+fn delete_options(options: &DeleteOptions) -> Value {
+    let mut fields = json!({"propagationPolicy": match options.propagation {
+        Propagation::Background => "Background",
+        Propagation::Foreground => "Foreground",
+        Propagation::Orphan => "Orphan",
+    }});
+    if let Some(seconds) = options.grace_period_seconds {
+        fields["gracePeriodSeconds"] = seconds.into();
+    }
+    fields
+}
+
+/// Admits a write of a subresource whose body is the object, of which only the field at `path` counts. Webhooks may change it.
+pub(crate) async fn field(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    current: &Rendered,
+    (path, value): (&[&str], &mut Value),
+) -> Result<(), Status> {
+    let Some(gate) = Gate::of_write(shell, asked, target, Operation::Update).await? else { return Ok(()) };
+    let old = gate.old(current);
+    let mut object = old.clone();
+    *path.iter().fold(&mut object, |within, step| &mut within[*step]) = value.clone();
+    if !gate.mutate(&mut object, &old).await? {
+        return gate.validate(&object, &old).await;
+    }
+    if let Some(fields) = object.as_object_mut() {
+        let problems = normalise(target.resource.schema, fields, FieldValidation::Ignore).problems;
+        if !problems.is_empty() {
+            return Err(Status::undecodable(target.resource, &problems));
+        }
+    }
+    let changed = path.iter().fold(&object, |within, step| &within[*step]);
+    if value.is_object() && !changed.is_object() {
+        return Err(Status::internal(&format!("a webhook has left no object in {}", path.join("."))));
+    }
+    *value = changed.clone();
+    gate.validate(&object, &old).await
+}
+
+/// Admits a Scale or, without an `old` one, an Eviction. Webhooks may change it.
+pub(crate) async fn of_other_kind(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    object: &mut Value,
+    old: &Value,
+) -> Result<(), Status> {
+    let operation = if old.is_null() { Operation::Create } else { Operation::Update };
+    let Some(mut gate) = Gate::of_write(shell, asked, target, operation).await? else { return Ok(()) };
+    let info = target.resource.subresource(&gate.attributes.subresource).ok_or_else(Status::no_such_resource)?;
+    let (version, kind) = (Version::new(info.kind.0, info.kind.1), info.kind.2);
+    let fields = object.as_object_mut().ok_or_else(|| Status::bad_request(format!("the body must be a {kind}")))?;
+    fields.entry("apiVersion").or_insert_with(|| version.api_version().into());
+    fields.entry("kind").or_insert_with(|| kind.into());
+    gate.attributes.dry_run |= object["deleteOptions"]["dryRun"][0].is_string() && old.is_null();
+    (gate.attributes.kind, gate.attributes.kind_version) = (kind.to_owned(), Some(version));
+    gate.pass(object, old).await.map(drop)
+}
+
+/// Admits a connection. `options` has their `kind`, such as `PodExecOptions`. Webhooks may refuse them; changes have no effect.
+pub(crate) async fn connection(shell: &Shell, call: &Call, target: &Target, mut options: Value) -> Result<(), Status> {
+    let Some(mut gate) = Gate::of(shell, call, target, Operation::Connect).await? else { return Ok(()) };
+    options["apiVersion"] = json!("v1");
+    gate.attributes.kind = text(&options["kind"]).to_owned();
+    gate.attributes.kind_version = Some(Version::new("", "v1"));
+    gate.validate(&options, &Value::Null).await?;
+    gate.mutate(&mut options, &Value::Null).await.map(drop)
+}

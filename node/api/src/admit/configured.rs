@@ -1,0 +1,145 @@
+//! The cluster's webhooks, policies and APIServices: compiled once per change, and checked when they are written. A request
+//! sees every one that this peer had acknowledged before it.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use skein_admission::{Binding, GROUP, Policy, Webhook, check, is_active};
+use skein_crdt_state::Kind;
+use skein_kube::resource::{
+    self, API_SERVICES, MUTATING_WEBHOOK_CONFIGURATIONS, Resource, VALIDATING_WEBHOOK_CONFIGURATIONS,
+};
+use skein_kube::status::Status;
+use skein_model::release::THIRD_RELEASE;
+use skein_values::extension::ACTIVE_ANNOTATION;
+use skein_values::json::elements;
+
+use crate::backend::{ApiRef, Backend, Stopped};
+use crate::dial::{Client, text};
+use crate::routes::Target;
+use crate::shell::{Call, Shell};
+
+const POLICY_KIND: &str = "ValidatingAdmissionPolicy.admissionregistration.k8s.io";
+const BINDING_KIND: &str = "ValidatingAdmissionPolicyBinding.admissionregistration.k8s.io";
+
+/// All that extends the API, in the order of names.
+#[derive(Debug)]
+pub(crate) struct Configured {
+    pub(super) mutating: Vec<Hook>,
+    pub(super) validating: Vec<Hook>,
+    /// Only those that have a binding.
+    pub(super) policies: Vec<(Policy, Vec<Binding>)>,
+    /// Only the active ones.
+    pub(crate) api_services: Vec<Arc<Value>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Hook {
+    pub(super) webhook: Webhook,
+    pub(super) client: Client,
+    /// The warning that takes the place of a call.
+    pub(super) why_inactive: Option<String>,
+}
+
+impl Configured {
+    pub(super) fn admits(&self) -> bool {
+        !(self.mutating.is_empty() && self.validating.is_empty() && self.policies.is_empty())
+    }
+}
+
+/// Whether a change of this object changes what is configured.
+pub(crate) fn matters(object: &ApiRef) -> bool {
+    object.kind.as_str().ends_with(GROUP) || object.kind.as_str() == API_SERVICES.stored_kind
+}
+
+pub(crate) async fn now(shell: &Shell) -> Result<Arc<Configured>, Stopped> {
+    shell.extensions.current_or(compile(&*shell.backend)).await
+}
+
+async fn compile(backend: &dyn Backend) -> Result<Configured, Stopped> {
+    let mutating = hooks(backend, &MUTATING_WEBHOOK_CONFIGURATIONS).await?;
+    let validating = hooks(backend, &VALIDATING_WEBHOOK_CONFIGURATIONS).await?;
+    let stored = backend.list(Kind::new(POLICY_KIND), None).await?;
+    let bindings = backend.list(Kind::new(BINDING_KIND), None).await?;
+    let api_services = backend.list(API_SERVICES.kind(), None).await?;
+    let mut policies = Vec::new();
+    for policy in &stored {
+        let its = bindings.iter().filter(|one| one.value["spec"]["policyName"] == policy.value["metadata"]["name"]);
+        let its: Vec<Binding> = its.map(|one| Binding::of(&one.value)).collect();
+        if !its.is_empty() {
+            policies.push((Policy::of(&policy.value), its));
+        }
+    }
+    let api_services = api_services.iter().map(|one| one.value.clone()).filter(|one| is_active(one)).collect();
+    Ok(Configured { mutating, validating, policies, api_services })
+}
+
+async fn hooks(backend: &dyn Backend, resource: &Resource) -> Result<Vec<Hook>, Stopped> {
+    let mut hooks = Vec::new();
+    for configuration in backend.list(resource.kind(), None).await? {
+        let (kind, name) = (resource.singular, text(&configuration.value["metadata"]["name"]));
+        let why_inactive = (!is_active(&configuration.value)).then(|| {
+            format!(
+                "the webhooks of {name} were not asked, since they were stored before all nodes could call them; once all \
+                 are upgraded, run: kubectl annotate {kind} {name} {ACTIVE_ANNOTATION}=true"
+            )
+        });
+        hooks.extend(elements(&configuration.value["webhooks"]).map(|one| Hook {
+            webhook: Webhook::of(one),
+            client: Client::new(one["clientConfig"].clone()),
+            why_inactive: why_inactive.clone(),
+        }));
+    }
+    Ok(hooks)
+}
+
+/// Whether skein itself serves a group. No APIService takes it over.
+pub(crate) fn is_built_in(group: &str) -> bool {
+    group == "apiextensions.k8s.io" || resource::all().any(|row| row.group == group)
+}
+
+/// Checks a webhook configuration, a policy or an APIService that is written, marks it as active, and returns warnings.
+/// Other kinds pass, and so does what a restore brings back: it stays as active as it was.
+///
+/// # Errors
+/// 422 if an expression does not compile, 503 for a policy that not all nodes would enforce.
+pub(crate) async fn admit(
+    shell: &Shell,
+    call: &Call,
+    target: &Target,
+    current: Option<&Value>,
+    new: &mut Value,
+) -> Result<Vec<String>, Status> {
+    let (kind, is_going) = (target.resource.kind_name, current.is_some_and(is_deleted));
+    if !matters(&target.object) || super::is_own(call) || is_going {
+        return Ok(Vec::new());
+    }
+    let problems = check::problems(new);
+    if !problems.is_empty() {
+        return Err(Status::invalid(target.resource.group, kind, target.name(), &problems));
+    }
+    let is_same = current.is_some_and(|old| old["webhooks"] == new["webhooks"] && old["spec"] == new["spec"]);
+    let mut warnings = if is_same { Vec::new() } else { check::warnings(new) };
+    let group = text(&new["spec"]["group"]);
+    if *target.resource == API_SERVICES && new["spec"]["service"].is_object() && is_built_in(group) {
+        warnings.push(format!("skein serves the group {group} itself; nothing is asked of that server"));
+    }
+    let is_early = shell.backend.release().await? < THIRD_RELEASE;
+    let upgrade = "all nodes are upgraded; skein peers shows their versions";
+    match (matches!(target.resource.stored_kind, POLICY_KIND | BINDING_KIND), is_early) {
+        (true, true) => return Err(Status::unavailable(format!("a {kind} can be written once {upgrade}"), 0)),
+        (true, false) => {}
+        (false, true) => {
+            if let Some(annotations) = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+                annotations.remove(ACTIVE_ANNOTATION);
+            }
+            warnings.push(format!("skein stores this {kind} but does not call its server; change it once {upgrade}"));
+        }
+        (false, false) => new["metadata"]["annotations"][ACTIVE_ANNOTATION] = json!("true"),
+    }
+    Ok(warnings)
+}
+
+fn is_deleted(object: &Value) -> bool {
+    object["metadata"]["deletionTimestamp"].is_string()
+}

@@ -1,0 +1,62 @@
+//! A connection of the API's own to a port of a pod, carried by a session with the pod's node.
+
+use bytes::Bytes;
+use serde_json::Value;
+use skein_kube::resource::Subresource;
+use skein_kube::status::Status;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+
+use super::frame::{Frame, PAYLOAD_LIMIT};
+use super::request::{SessionRequest, Wanted};
+use super::session::{self, Session};
+use super::session_request;
+use crate::logs;
+use crate::query::Query;
+use crate::shell::Shell;
+
+/// The session ends when the connection is dropped or shut down.
+///
+/// # Errors
+/// 400 if the pod does not run, 503 if its node cannot be reached or nothing listens at the port.
+pub(crate) async fn connect(shell: &Shell, pod: &Value, port: u16) -> Result<DuplexStream, Status> {
+    let request = session_request(pod, &Query::default(), Subresource::PortForward)?;
+    let request = SessionRequest { wanted: Wanted::Port { port }, ..request };
+    let node = logs::node_id(shell, pod["spec"]["nodeName"].as_str().unwrap_or(""), pod).await?;
+    let session = session::open(&*shell.backend, node, &request).await;
+    let session = session.map_err(|error| Status::unavailable(error.to_string(), 0))?;
+    let (near, far) = tokio::io::duplex(PAYLOAD_LIMIT);
+    tokio::spawn(carry(session, far));
+    Ok(near)
+}
+
+/// Ends with either direction. Whoever holds the other end of `stream` then reads what is left, and its end.
+async fn carry(session: Session, stream: DuplexStream) {
+    let Session { mut from_node, mut to_node } = session;
+    let (mut read, mut write) = tokio::io::split(stream);
+    let up = async {
+        let mut chunk = vec![0; PAYLOAD_LIMIT];
+        while let Ok(count @ 1..) = read.read(&mut chunk).await {
+            if to_node.send(&Frame::Input(Bytes::copy_from_slice(&chunk[..count]))).await.is_err() {
+                // The pod may have answered before it hung up.
+                std::future::pending::<()>().await;
+            }
+        }
+    };
+    let down = async {
+        loop {
+            match from_node.next().await {
+                Ok(Some(Frame::Output(bytes))) => {
+                    if write.write_all(&bytes).await.is_err() {
+                        return;
+                    }
+                }
+                Ok(Some(Frame::Alive)) => {}
+                _ => return,
+            }
+        }
+    };
+    tokio::select! {
+        () = up => {}
+        () = down => {}
+    }
+}
