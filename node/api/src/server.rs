@@ -30,6 +30,7 @@ use tokio_util::task::TaskTracker;
 
 use super::audit::Audit;
 use super::connection_limits::{ConnectionLimits, ConnectionPermit};
+use super::proxy::aggregated;
 use super::shell::{Origin, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, WriteTimeout};
 use super::{events, services};
@@ -132,6 +133,7 @@ pub fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> BoxFuture<
         tasks.spawn(accept_unix(unix, shell.clone(), tasks.clone()));
         tasks.spawn(feed(shell.clone()));
         tasks.spawn(shell.stop.clone().run_until_cancelled_owned(services::name_in_certificate(shell.clone())));
+        tasks.spawn(shell.stop.clone().run_until_cancelled_owned(aggregated::follow(shell.clone())));
         tasks.close();
         Ok(Server { address, socket, stop, tasks, shell })
     })
@@ -239,7 +241,10 @@ async fn feed(shell: Arc<Shell>) {
         tokio::select! {
             () = shell.stop.cancelled() => return,
             () = &mut log => return,
-            _ = changed.recv() => shell.known.settle(),
+            _ = changed.recv() => {
+                shell.known.settle();
+                shell.extensions.settle();
+            }
             _ = sweep.tick() => events::sweep(&shell, now_ms()).await,
             _ = renew.tick() => if let Err(error) = shell.identity.renew() {
                 tracing::warn!(%error, "the server certificate could not be renewed");

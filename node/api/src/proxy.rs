@@ -1,0 +1,167 @@
+//! `pods/NAME/proxy` and `services/NAME/proxy`: HTTP to a port of a pod, through the API. A name may be `NAME:PORT` or
+//! `SCHEME:NAME:PORT`. The caller's credentials are not passed on, and as in Kubernetes a pod's certificate is not checked.
+
+pub mod aggregated;
+mod relay;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::{HeaderValue, Method, Response, StatusCode, header};
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+use skein_dial::links::Mount;
+use skein_dial::{Connection, Tls, Trust};
+use skein_kube::authorize::Action;
+use skein_kube::resource::{PODS, Resource, SERVICES};
+use skein_kube::status::Status;
+use skein_values::json::elements;
+
+use self::relay::{Relay, unreachable};
+use super::admit::built_in;
+use super::answer::Answer;
+use super::backend::ApiRef;
+use super::dial::{self, ServicePort};
+use super::query::decode_part;
+use super::routes::Target;
+use super::shell::{Call, Shell};
+use super::{access, read};
+
+/// The port of a pod that declares none.
+const HTTP_PORT: u16 = 80;
+
+/// The parts of a proxy's path, as they are written.
+#[derive(Debug, PartialEq)]
+struct ProxyPath<'a> {
+    resource: &'static Resource,
+    namespace: &'a str,
+    /// The name, with scheme and port.
+    id: &'a str,
+    /// All up to and with `/proxy`, and what follows.
+    prefix: &'a str,
+    rest: &'a str,
+}
+
+/// Answers a request that another server is to answer; `None` for all others.
+pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Option<Answer>, Status> {
+    match ProxyPath::of(call.uri.path()) {
+        Some(path) => forward(shell, call, path).await.map(Some),
+        None => aggregated::serve(shell, call).await,
+    }
+}
+
+impl<'a> ProxyPath<'a> {
+    fn of(path: &'a str) -> Option<Self> {
+        let mut parts = path.strip_prefix("/api/v1/namespaces/")?.splitn(4, '/');
+        let (namespace, plural, id) = (parts.next()?, parts.next()?, parts.next()?);
+        let rest = parts.next()?.strip_prefix("proxy").filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
+        let resource = [&PODS, &SERVICES].into_iter().find(|resource| resource.plural == plural)?;
+        let prefix = &path[..path.len() - rest.len()];
+        (!namespace.is_empty()).then_some(ProxyPath { resource, namespace, id, prefix, rest })
+    }
+}
+
+/// Whether TLS is asked for, the name, and the port, which may be empty.
+fn split_id(id: &str) -> Option<(bool, &str, &str)> {
+    let (scheme, name, port) = match id.split(':').collect::<Vec<_>>()[..] {
+        [name] => ("", name, ""),
+        [name, port] => ("", name, port),
+        [scheme, name, port] => (scheme, name, port),
+        _ => return None,
+    };
+    (matches!(scheme, "" | "http" | "https") && !name.is_empty()).then_some((scheme == "https", name, port))
+}
+
+/// RBAC's verb for a method, on one object.
+fn verb_of(method: &Method) -> &'static str {
+    match *method {
+        Method::GET | Method::HEAD => "get",
+        Method::POST => "create",
+        Method::PUT => "update",
+        Method::PATCH => "patch",
+        Method::DELETE => "delete",
+        // Only a wildcard rule matches this.
+        _ => "",
+    }
+}
+
+fn forward<'a>(shell: &'a Arc<Shell>, call: &'a Call, path: ProxyPath<'a>) -> BoxFuture<'a, Result<Answer, Status>> {
+    Box::pin(async move {
+        let (namespace, id, resource) = (decode_part(path.namespace)?, decode_part(path.id)?, path.resource);
+        // Roles name the whole of `http:web:80`, as in Kubernetes.
+        let (verb, plural) = (verb_of(&call.method), resource.plural);
+        let action = Action::Resource {
+            verb,
+            group: "",
+            resource: plural,
+            subresource: "proxy",
+            namespace: &namespace,
+            name: &id,
+        };
+        access::permit(shell, &call.caller.user, &action).await?;
+        let wrong = || Status::bad_request(format!("{id:?} must be NAME, NAME:PORT, or http or https:NAME:PORT"));
+        let (is_secure, name, port) = split_id(&id).ok_or_else(wrong)?;
+        let object = ApiRef { kind: resource.kind(), namespace: namespace.as_str().into(), name: name.into() };
+        let target = Target { resource, object };
+        let options = json!({"kind": format!("{}ProxyOptions", resource.kind_name), "path": path.rest});
+        built_in::connection(shell, call, &target, options).await?;
+        let found = read::object(shell, &target).await?;
+        let query = call.uri.query().map_or_else(String::new, |query| format!("?{query}"));
+        if path.rest.is_empty() && verb == "get" && !call.headers.contains_key(header::UPGRADE) {
+            // Relative links need the slash.
+            return moved(&format!("{}/{query}", path.prefix));
+        }
+        let relay = Relay::begin(shell, call)?;
+        let (mut connection, host) = connect(shell, &target, &found.value, port).await?;
+        if is_secure {
+            let tls = Tls::new(Trust::Anyone, None).map_err(unreachable)?;
+            connection = tls.secure("localhost", connection).await.map_err(unreachable)?;
+        }
+        let rest = if path.rest.is_empty() { "/" } else { path.rest };
+        let mut request = relay.request(&host, &format!("{rest}{query}"))?;
+        if let Ok(value) = HeaderValue::from_str(call.uri.path()) {
+            request.headers_mut().insert("x-forwarded-uri", value);
+        }
+        relay.send(connection, request, Some(Mount { host: &host, prefix: path.prefix })).await
+    })
+}
+
+/// A connection, and the `Host` to ask for.
+async fn connect(shell: &Shell, target: &Target, object: &Value, port: &str) -> Result<(Connection, String), Status> {
+    if *target.resource == SERVICES {
+        let (namespace, name) = (target.object.namespace.to_string(), target.name().to_owned());
+        let service = ServicePort { namespace, name, port: port.to_owned(), only_pods: true };
+        return Ok((service.connect(shell).await.map_err(unreachable)?, service.host()));
+    }
+    let declared =
+        elements(&object["spec"]["containers"]).find_map(|one| dial::port_of(&one["ports"][0]["containerPort"]));
+    let port = match port {
+        "" => declared.unwrap_or(HTTP_PORT),
+        _ => port.parse().map_err(|_| Status::bad_request(format!("the port of a pod is a number, not {port:?}")))?,
+    };
+    let host = format!("{}:{port}", object["status"]["podIP"].as_str().unwrap_or("localhost"));
+    Ok((dial::to_pod(shell, object, port).await?, host))
+}
+
+fn moved(to: &str) -> Result<Answer, Status> {
+    let answer = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(header::LOCATION, to);
+    answer.body(Body::empty()).map_err(|error| Status::bad_request(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxys_path_is_taken_apart() {
+        let prefix = "/api/v1/namespaces/shop/services/https:web:tls/proxy";
+        let expected = ProxyPath { resource: &SERVICES, namespace: "shop", id: "https:web:tls", prefix, rest: "/a/" };
+        assert_eq!(ProxyPath::of(&format!("{prefix}/a/")), Some(expected));
+        for other in ["pods/proxy", "pods/a/proxyx", "secrets/a/proxy"] {
+            assert_eq!(ProxyPath::of(&format!("/api/v1/namespaces/shop/{other}")), None);
+        }
+        assert_eq!(split_id("https:web:"), Some((true, "web", "")));
+        assert_eq!(split_id("web:80"), Some((false, "web", "80")));
+        assert_eq!(split_id("ftp:web:21"), None);
+    }
+}
