@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod admit;
 pub mod answer;
 pub mod apply;
 pub mod audit;
@@ -14,6 +15,7 @@ pub mod clients;
 mod connection_limits;
 mod copies;
 mod derived;
+pub mod dial;
 pub mod ephemeral;
 pub mod events;
 mod evict;
@@ -29,6 +31,7 @@ mod overview;
 mod page;
 mod paging;
 pub mod paths;
+pub mod proxy;
 pub mod query;
 mod quotas;
 mod reachability;

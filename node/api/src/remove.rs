@@ -18,6 +18,7 @@ use skein_model::slot::{PLACEMENT_LEAF, Placement, SLOT_KIND, is_workload, place
 use skein_values::kind::IMMORTAL_NAMESPACES;
 use skein_values::storage::MOVING_ANNOTATION;
 
+use super::admit::built_in;
 use super::answer::{Answer, add_warnings, status_answer};
 use super::backend::{ApiRef, Rendered};
 use super::claims;
@@ -93,6 +94,7 @@ pub(super) async fn remove(
         return Err(Status::method_not_allowed(&format!("{} are not deleted by clients", target.resource.plural)));
     }
     let if_heads = allowed(shell, target, current, options)?;
+    Box::pin(built_in::deletion(shell, asked, target, current, options)).await?;
     let Some(key) = current.key.clone() else {
         return remove_unstored(shell, asked, target, current, options).await;
     };

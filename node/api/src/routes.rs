@@ -152,8 +152,8 @@ async fn part_verb(
     part: Subresource,
 ) -> Result<Answer, Status> {
     match (part, &asked.call.method) {
-        (Subresource::Status, _) if reads(asked.call) => read::get(shell, asked, target).await,
-        (Subresource::Status, &Method::PUT | &Method::PATCH) => {
+        (Subresource::Status | Subresource::Approval, _) if reads(asked.call) => read::get(shell, asked, target).await,
+        (Subresource::Status | Subresource::Approval, &Method::PUT | &Method::PATCH) => {
             read::in_asked_form(asked, status::write(shell, asked, target).await?).await
         }
         (Subresource::Scale, _) if reads(asked.call) => scale::get(shell, target).await,

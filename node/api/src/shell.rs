@@ -29,6 +29,7 @@ use tracing::Instrument as _;
 use super::access::credential::Credential;
 use super::access::known::Cache;
 use super::access::{self, Caller, authenticate, impersonate};
+use super::admit::configured::{self, Configured};
 use super::answer::{self, Answer, too_many};
 use super::audit::entry::HUNG_UP;
 use super::audit::{Audit, Entry};
@@ -36,11 +37,12 @@ use super::backend::Backend;
 use super::connection_limits::ConnectionPermit;
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
+use super::proxy::aggregated::Discovered;
 use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
 use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
-use super::{admin, health, page, registry, routes};
+use super::{admin, admit, health, page, proxy, registry, routes};
 use crate::metrics::Metrics;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
@@ -103,6 +105,8 @@ pub struct Shell {
     /// Whether clients with global addresses are refused.
     pub is_guarded: AtomicBool,
     pub(super) quota_turns: QuotaLocks,
+    pub(super) extensions: Cache<Configured>,
+    pub(super) discovered: Discovered,
     started: Instant,
 }
 
@@ -184,12 +188,15 @@ impl Shell {
         let stamp = now_ms().saturating_sub(STAMP_EPOCH_MS) << STAMP_COUNTER_BITS;
         let hub = Hub::new(random_tag(), stamp, metrics.clone());
         let known = Cache::new(backend.changes());
+        let extensions = Cache::watching(backend.changes(), configured::matters);
         Shell {
             backend,
             hub,
             is_guarded: AtomicBool::new(false),
             quota_turns: QuotaLocks::default(),
             known,
+            extensions,
+            discovered: Discovered::default(),
             audit: OnceLock::new(),
             metrics,
             identity,
@@ -321,7 +328,12 @@ impl Shell {
             return Err(Status::unavailable(LOST_STATE, 5));
         }
         let is_large = call.body.len() > LARGE_BODY_BYTES;
-        let mut work = std::pin::pin!(routes::serve(self, call));
+        let mut work = std::pin::pin!(admit::with_warnings(async move {
+            if let Some(answer) = proxy::serve(self, &call).await? {
+                return Ok(answer);
+            }
+            routes::serve(self, call).await
+        }));
         if !is_large || Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
             return work.await;
         }

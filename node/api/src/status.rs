@@ -21,6 +21,7 @@ use skein_model::release::THIRD_RELEASE;
 use skein_model::request::WriteOp;
 use skein_model::slot::SLOT_KIND;
 
+use super::admit::built_in;
 use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::{Authored, Rendered};
 use super::read::{self, object_answer};
@@ -45,6 +46,7 @@ pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
             continue;
         }
         let named = lock(shell, target, &current, version)?;
+        Box::pin(built_in::field(shell, asked, target, &current, (&["status"][..], &mut written.status))).await?;
         if is_declared_failed(&current, &written.status) {
             let options = DeleteOptions { dry_run: asked.write_options()?.dry_run, ..DeleteOptions::default() };
             return Box::pin(remove::remove(shell, asked, target, &current, &options)).await;

@@ -48,7 +48,7 @@ pub fn from_stored(resource: &Resource, object: &Value) -> Option<Value> {
 
 /// Converts an object from `resource`'s version to the storage version. Fields that it cannot express are kept from `old`.
 #[must_use]
-pub(crate) fn to_stored(resource: &Resource, old: Option<&Value>, object: Value) -> Value {
+pub fn to_stored(resource: &Resource, old: Option<&Value>, object: Value) -> Value {
     match (resource.stored_kind, resource.version) {
         (kind::AUTOSCALER_KIND, "v1") => autoscaler_v2(old, object),
         (kind::EVENT_KIND, _) if resource.group == "events.k8s.io" => core_event(object),

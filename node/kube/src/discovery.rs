@@ -26,7 +26,8 @@ pub fn version(build: &str) -> Value {
         "major": KUBERNETES_MAJOR,
         "minor": KUBERNETES_MINOR,
         "gitVersion": format!("v{KUBERNETES_MAJOR}.{KUBERNETES_MINOR}.0+skein.{build}"),
-        "gitCommit": "",
+        // Scripts expect a value here. A build does not know its commit, so that it can be repeated from its sources alone.
+        "gitCommit": format!("skein-{build}"),
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "",

@@ -12,6 +12,8 @@ use crate::resource::Resource;
 pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let kind = resource.kind_name;
     let nothing = match kind {
+        "CertificateSigningRequest" => "signs none; it waits for a signer that you install",
+        "RuntimeClass" => "runs every pod on its node's engine",
         "CSIDriver" | "CSIStorageCapacity" => "has no CSI drivers",
         _ => return None,
     };
@@ -88,7 +90,7 @@ mod tests {
         let mut kinds: Vec<_> = with_status.filter(|it| !derives_status(it)).map(|it| it.kind_name).collect();
         kinds.sort_unstable();
         kinds.dedup();
-        assert_eq!(kinds, ["APIService", "Ingress", "Service"]);
+        assert_eq!(kinds, ["APIService", "CertificateSigningRequest", "Ingress", "Service"]);
         assert!(derives_status(&resource::PODS) && !derives_status(&resource::CONFIG_MAPS));
     }
 

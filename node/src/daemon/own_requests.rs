@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::http::{Request, header};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
+use skein_api::admit::OWN_REQUEST_HEADER;
 use skein_api::shell::{Origin, Shell};
 
 /// Sends a request as the field manager `manager`. A PATCH is a merge patch. The error is an HTTP status and its message.
@@ -20,7 +21,7 @@ pub(super) async fn send(
     let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     let request = Request::builder().method(method).uri(path).header(header::USER_AGENT, manager);
     let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
-    let request = request.header(header::CONTENT_TYPE, content_type).body(body);
+    let request = request.header(header::CONTENT_TYPE, content_type).header(OWN_REQUEST_HEADER, "true").body(body);
     let request = request.map_err(|error| (400, error.to_string()))?;
     let (head, body) = Box::pin(shell.answer(Origin::Socket, None, request)).await.into_parts();
     let bytes = body.collect().await.map_err(|error| (500, error.to_string()))?.to_bytes();

@@ -5,6 +5,7 @@ pub mod copies;
 pub mod devices;
 pub mod dns;
 pub mod engine;
+pub mod extension;
 pub mod json;
 pub mod kind;
 pub mod quantity;

@@ -45,16 +45,17 @@ impl RbacSnapshot {
 
 /// The latest snapshot and the changes that may invalidate it.
 #[derive(Debug)]
-pub struct Cache {
-    state: Mutex<State>,
+pub struct Cache<T = RbacSnapshot> {
+    state: Mutex<State<T>>,
     /// Held while compiling, so that many requests after a change do it once.
     compiling: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
-struct State {
+struct State<T> {
     changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>,
-    current: Option<Arc<RbacSnapshot>>,
+    matters: fn(&ApiRef) -> bool,
+    current: Option<Arc<T>>,
     /// How often a relevant change was drained, by any caller.
     invalidations: u64,
 }
@@ -63,10 +64,7 @@ impl Cache {
     /// An empty cache. `changes` must carry all of the backend's changes from now on.
     #[must_use]
     pub fn new(changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>) -> Self {
-        Cache {
-            state: Mutex::new(State { changes, current: None, invalidations: 0 }),
-            compiling: tokio::sync::Mutex::default(),
-        }
+        Cache::watching(changes, matters)
     }
 
     /// The current snapshot.
@@ -76,11 +74,24 @@ impl Cache {
     pub async fn now(&self, backend: &dyn Backend) -> Result<Arc<RbacSnapshot>, Stopped> {
         self.current_or(compile(backend)).await
     }
+}
 
-    async fn current_or(
+impl<T> Cache<T> {
+    /// An empty cache of something else, which is dropped when an object changes that `matters`.
+    pub(crate) fn watching(
+        changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>,
+        matters: fn(&ApiRef) -> bool,
+    ) -> Self {
+        Cache {
+            state: Mutex::new(State { changes, matters, current: None, invalidations: 0 }),
+            compiling: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn current_or(
         &self,
-        compiled: impl Future<Output = Result<RbacSnapshot, Stopped>>,
-    ) -> Result<Arc<RbacSnapshot>, Stopped> {
+        compiled: impl Future<Output = Result<T, Stopped>>,
+    ) -> Result<Arc<T>, Stopped> {
         if let Some(known) = self.current() {
             return Ok(known);
         }
@@ -103,24 +114,24 @@ impl Cache {
         self.lock().take_in();
     }
 
-    fn current(&self) -> Option<Arc<RbacSnapshot>> {
+    fn current(&self) -> Option<Arc<T>> {
         let mut state = self.lock();
         state.take_in();
         state.current.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl<T> State<T> {
     /// Drains pending changes. Drops the snapshot if one is relevant, and returns the count of invalidations.
     fn take_in(&mut self) -> u64 {
         let mut same = true;
         loop {
             match self.changes.try_recv() {
-                Ok(batch) => same &= !batch.iter().any(|change| matters(&change.object)),
+                Ok(batch) => same &= !batch.iter().any(|change| (self.matters)(&change.object)),
                 Err(TryRecvError::Lagged(_)) => same = false,
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
             }

@@ -82,6 +82,8 @@ pub async fn create_prepared(
     change: Change,
 ) -> Result<Answer, Status> {
     prepared.warnings.extend(data::warning(resource.stored_kind, &prepared.object).map(str::to_owned));
+    let user = &asked.call.caller.user;
+    skein_kube::signing::name_requester(resource, &mut prepared.object, &user.name, &user.groups);
     let kind = resource.kind();
     let name = match &owner {
         Some(owner) => owner.name_of_child(&kind, &prepared.name),

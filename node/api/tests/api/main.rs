@@ -3,6 +3,7 @@
 
 mod access;
 mod accounts;
+mod admission;
 mod apply;
 mod audit;
 mod claims;

@@ -5,6 +5,7 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
 use skein_model::objects::account::{ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use skein_model::objects::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME, STATEFUL_SET_KIND};
 use skein_model::rendered::{SHOWN_NAME_LEAF, api_names, generation, time};
+use skein_values::extension::{ACTIVE_ANNOTATION, FRONT_PROXY_USER};
 use skein_values::kind::{ADMISSION_POLICY_KIND, CLIENT_CA_NAME, SIGNING_REQUEST_KIND};
 
 use super::facts::Facts;
@@ -44,7 +45,8 @@ impl Facts {
             named.name = name.into();
             metadata.insert("name".into(), name.into());
         }
-        if value.get("spec").is_some() && key.kind().as_str() != skein_crdt_state::snapshot::KIND {
+        let has_generation = value.get("spec").is_some() || value.get("webhooks").is_some();
+        if has_generation && key.kind().as_str() != skein_crdt_state::snapshot::KIND {
             metadata.insert("generation".into(), generation(object).into());
         }
         let (api_version, kind) = api_names(key.kind());
@@ -69,15 +71,18 @@ impl Facts {
 
 /// Adds to a rendered object its kind's derived fields. `fields` has apiVersion, kind and metadata.
 pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &ObjectState) {
+    let is_active = fields.get("metadata").is_some_and(|metadata| metadata["annotations"][ACTIVE_ANNOTATION] == "true");
     let mut status = match kind {
         "Namespace" if object.get("metadata.deletionTimestamp").is_some() => json!({"phase": "Terminating"}),
         "Namespace" => json!({"phase": "Active"}),
         NODE_KIND => json!({}),
         "Service" | "Ingress.networking.k8s.io" => json!({"loadBalancer": {}}),
         "PersistentVolumeClaim" => json!({"phase": "Pending"}),
+        // The leader's API writes its condition.
+        "APIService.apiregistration.k8s.io" if is_active => json!({}),
         "APIService.apiregistration.k8s.io" => json!({"conditions": [{
             "type": "Available", "status": "False", "reason": NOT_IMPLEMENTED,
-            "message": "skein serves only its own API groups and never calls that server",
+            "message": "it was stored before all nodes could call its server; once all are upgraded, change or annotate it",
             "lastTransitionTime": time(object.born().millis()),
         }]}),
         // skein checks no types of expressions, so it has no warnings about them.
@@ -150,7 +155,14 @@ pub(super) fn root_certificate(namespace: &ObjectState, cluster: &ClusterId, ca_
 /// Tells servers that extend the API by which authority to verify their clients.
 fn client_authority(namespace: &ObjectState, cluster: &ClusterId, ca_certificate: &str) -> Made {
     let mut made = given(namespace, cluster, "ConfigMap", CLIENT_CA_NAME);
-    made.value["data"] = json!({"client-ca-file": ca_certificate});
+    made.value["data"] = json!({
+        "client-ca-file": ca_certificate,
+        "requestheader-client-ca-file": ca_certificate,
+        "requestheader-allowed-names": json!([FRONT_PROXY_USER]).to_string(),
+        "requestheader-username-headers": r#"["X-Remote-User"]"#,
+        "requestheader-group-headers": r#"["X-Remote-Group"]"#,
+        "requestheader-extra-headers-prefix": r#"["X-Remote-Extra-"]"#,
+    });
     made
 }
 
