@@ -1,0 +1,42 @@
+//! CustomResourceDefinitions and their objects, as Kubernetes treats them. Pure functions on JSON, without requests or
+//! state.
+//!
+//! A [`Definition`] is read from each stored definition, and a [`Catalog`] of them says what is [`Served`]. Definitions
+//! are objects of a kind too, and take the same way. A write has two stages, because webhooks run in between:
+//!
+//! 1. [`Served::create`], [`Served::replace`] or [`Served::patch`] decodes, prunes and defaults, and records the owners
+//!    of fields.
+//! 2. Mutating webhooks change the [`Draft`].
+//! 3. [`Served::finish`] prunes again, keeps what the write may not change, and validates.
+//!
+//! Whatever is read from the store passes [`Served::show`], and [`Served::relabel`] or a [`conversion`] if it is
+//! stored in another version.
+
+mod catalog;
+pub mod conversion;
+mod crd;
+mod definition;
+mod format;
+mod json_path;
+pub mod limits;
+mod managed;
+mod metadata;
+mod prune;
+mod publish;
+mod rules;
+mod scale;
+mod schema;
+mod selector;
+mod served;
+mod table;
+mod validate;
+mod write;
+
+pub use catalog::Catalog;
+pub use definition::{Column, Definition, Names, ScalePaths, Unreadable, Version, Webhook};
+pub use selector::FieldSelector;
+pub use served::Served;
+pub use write::{Checked, Draft, Part, Write};
+
+#[cfg(test)]
+mod tests;
