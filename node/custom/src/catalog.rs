@@ -39,7 +39,9 @@ impl Catalog {
     #[must_use]
     pub fn new(definitions: impl IntoIterator<Item = Arc<Definition>>) -> Self {
         let mut definitions: Vec<Arc<Definition>> = definitions.into_iter().collect();
-        definitions.sort_by_cached_key(|one| (text(&one.source()["metadata"]["creationTimestamp"]).to_owned(), one.name.clone()));
+        definitions.sort_by_cached_key(|one| {
+            (text(&one.source()["metadata"]["creationTimestamp"]).to_owned(), one.name.clone())
+        });
         let mut taken = BTreeSet::new();
         let entries = definitions.into_iter().map(|one| (one.name.clone(), Entry::claim(one, &mut taken))).collect();
         Catalog { entries }
@@ -93,7 +95,9 @@ impl Catalog {
             });
             conditions.push(match (entry.built_in, entry.established) {
                 (true, _) => condition(DERIVED[1], true, "BuiltIn", "skein serves its built-in kind instead"),
-                (_, true) => condition(DERIVED[1], true, "InitialNamesAccepted", "the initial names have been accepted"),
+                (_, true) => {
+                    condition(DERIVED[1], true, "InitialNamesAccepted", "the initial names have been accepted")
+                }
                 (_, false) => condition(DERIVED[1], false, "NotAccepted", "not all names are accepted"),
             });
         }

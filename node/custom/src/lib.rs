@@ -21,6 +21,7 @@ mod json_path;
 pub mod limits;
 mod managed;
 mod metadata;
+mod pattern;
 mod prune;
 mod publish;
 mod rules;

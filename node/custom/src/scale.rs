@@ -57,13 +57,16 @@ impl Served {
         };
         let is_scale = scale.is_object() && matches!(text(&scale["kind"]), "" | "Scale");
         let Some(replicas) = replicas.filter(|_| is_scale) else {
-            return Err(Status::bad_request("the body must be a Scale of autoscaling/v1, with an integer in spec.replicas"));
+            return Err(Status::bad_request(
+                "the body must be a Scale of autoscaling/v1, with an integer in spec.replicas",
+            ));
         };
         let mut scaled = object.clone();
         let mut place = &mut scaled;
         for name in path {
             if !place.is_object() && !place.is_null() {
-                let message = format!("the count cannot be set at .{}: what should hold {name} is no object", path.join("."));
+                let message =
+                    format!("the count cannot be set at .{}: what should hold {name} is no object", path.join("."));
                 return Err(Status::bad_request(message));
             }
             place = &mut place[name.as_str()];

@@ -3,12 +3,13 @@
 //! `live` is always the object as clients see it, in the version of the request.
 
 use serde_json::{Value, json};
+use skein_cel::Budget;
+use skein_kube::apply;
 use skein_kube::body::{self, BodyType};
 use skein_kube::patch::{PATCHES, Patch};
 use skein_kube::schema::meta::OBJECT_META;
 use skein_kube::status::{Fault, MAX_CAUSES, Problem, Status};
 use skein_kube::structure::FieldValidation;
-use skein_kube::apply;
 
 use crate::definition::text;
 use crate::limits::{self, MAX_OBJECT_BYTES, MAX_OBJECT_DEPTH};
@@ -109,7 +110,12 @@ impl Served {
         let mut draft = self.decode(write, object, warnings)?;
         if draft.resource_version.is_none() {
             let problem = Problem::invalid("metadata.resourceVersion", &json!(0), "must be specified for an update");
-            return Err(Status::invalid(&self.definition().group, &self.definition().names.plural, write.name, &[problem]));
+            return Err(Status::invalid(
+                &self.definition().group,
+                &self.definition().names.plural,
+                write.name,
+                &[problem],
+            ));
         }
         metadata::keep_system_fields(Some(live), &mut draft.object);
         managed::update(self, write, Some(live), &mut draft.object);
@@ -156,26 +162,30 @@ impl Served {
         let mut object = self.keep_rest(write.part, live, self.decode(&quiet, object, Vec::new())?.object);
         metadata::keep_system_fields(live, &mut object);
         within_limits(&object)?;
-        let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+        let mut problems = Vec::new();
         metadata::validate(live, &object, &mut problems);
-        if self.is_definitions() {
-            crd::finish(write.part, live, &mut object, &mut problems, &mut warnings);
-        } else {
-            let (schema, kind) = (self.schema(), &self.definition().names.kind);
-            if object["kind"] != *kind {
-                problems.push(Problem::invalid("kind", &object["kind"], &format!("must be {kind}")));
-            }
-            match (write.part, schema.properties.get("status"), object.get("status")) {
-                (Part::Status, Some(of), Some(status)) => {
-                    validate::value(of, status, live.and_then(|live| live.get("status")), "status", &mut problems);
-                }
-                (Part::Status, ..) => {}
-                _ => validate::value(schema, &object, live, "", &mut problems),
-            }
-            scale::validate(self.version(), &object, &mut problems);
-            rules::check(schema, &object, live, "", &mut problems);
+        let (schema, kind) = (self.schema(), &self.definition().names.kind);
+        if object["kind"] != *kind {
+            problems.push(Problem::invalid("kind", &object["kind"], &format!("must be {kind}")));
         }
+        match (write.part, schema.properties.get("status"), object.get("status")) {
+            (Part::Status, Some(of), Some(status)) => {
+                validate::value(of, status, live.and_then(|live| live.get("status")), "status", &mut problems);
+            }
+            (Part::Status, ..) => {}
+            _ => validate::value(schema, &object, live, "", &mut problems),
+        }
+        scale::validate(self.version(), &object, &mut problems);
+        let root = rules::Place { schema, written: self.written_schema(), value: &object, old: live, unchanged: false };
+        rules::check(root, "", &mut Budget::default(), &mut problems);
+        if self.is_definitions() && !problems.iter().any(|problem| problem.fault == Fault::WrongType) {
+            crd::finish(write.part, live, &mut object, &mut problems);
+        }
+        let (ignored, problems): (Vec<Problem>, Vec<Problem>) =
+            problems.into_iter().partition(|p| p.fault == Fault::Ignored);
         if problems.is_empty() {
+            let warnings = ignored.iter().take(MAX_CAUSES).map(|p| format!("{}: {}", p.field, p.message)).collect();
+            let object = live.filter(|live| managed::is_no_change(live, &object)).cloned().unwrap_or(object);
             return Ok(Checked { object, warnings });
         }
         Err(self.invalid(text(&object["metadata"]["name"]), &problems))
@@ -187,8 +197,10 @@ impl Served {
         let json = if is_json { body::read_json(bytes, write.validation).ok() } else { None };
         let (mut applied, warnings) = json.map_or_else(|| body::read_yaml(bytes, write.validation), Ok)?;
         if write.part == Part::Scale {
-            let named = json!({"resourceVersion": applied["metadata"]["resourceVersion"], "uid": applied["metadata"]["uid"]});
-            let empty = json!({"apiVersion": self.api_version(), "kind": self.definition().names.kind, "metadata": named});
+            let named =
+                json!({"resourceVersion": applied["metadata"]["resourceVersion"], "uid": applied["metadata"]["uid"]});
+            let empty =
+                json!({"apiVersion": self.api_version(), "kind": self.definition().names.kind, "metadata": named});
             applied = self.with_scale(&empty, &applied)?;
         }
         if applied["apiVersion"].is_null() {
@@ -204,13 +216,13 @@ impl Served {
         if live.is_none() {
             self.takes_new(write.name)?;
             if let Some(uid) = &uid {
-                let why = format!("uid mismatch: the provided object specified UID {uid}, and no existing object was found");
+                let why =
+                    format!("uid mismatch: the provided object specified UID {uid}, and no existing object was found");
                 return Err(self.conflict_because(write.name, &why));
             }
         }
         metadata::keep_system_fields(None, &mut applied);
-        let mut object = managed::apply(self, write, live, &applied)?;
-        self.fill(&mut object)?;
+        let object = managed::apply(self, write, live, &applied)?;
         Ok(Draft { object, warnings, resource_version: resource_version.filter(|_| live.is_some()), uid })
     }
 
@@ -218,7 +230,9 @@ impl Served {
     pub(crate) fn not_typed(&self, write: &Write<'_>, why: &str) -> Status {
         let (namespace, name, kind) = (write.namespace, write.name, &self.definition().names.kind);
         let version = self.api_version();
-        Status::bad_request(format!("failed to create typed patch object ({namespace}/{name}; {version}, Kind={kind}): {why}"))
+        Status::bad_request(format!(
+            "failed to create typed patch object ({namespace}/{name}; {version}, Kind={kind}): {why}"
+        ))
     }
 
     fn scaled(&self, write: &Write<'_>, live: &Value, scale: &Value, warnings: Vec<String>) -> Result<Draft, Status> {
@@ -229,7 +243,6 @@ impl Served {
 
     fn read_body(&self, write: &Write<'_>, bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
         match BodyType::of(write.content_type)? {
-            BodyType::Protobuf if self.is_definitions() => Ok((crd::protobuf::decode(bytes)?, Vec::new())),
             BodyType::Protobuf => Err(Status::unsupported_patch_type(&["application/json", "application/yaml"])),
             BodyType::Json | BodyType::Yaml => body::read(write.content_type, bytes, write.validation),
         }
@@ -248,7 +261,9 @@ impl Served {
         let unknown = unknown.iter().take(MAX_CAUSES).map(|path| format!("unknown field \"{path}\""));
         match write.validation {
             FieldValidation::Strict if unknown.len() > 0 => {
-                return Err(self.undecodable(&format!("strict decoding error: {}", unknown.collect::<Vec<_>>().join(", "))));
+                return Err(
+                    self.undecodable(&format!("strict decoding error: {}", unknown.collect::<Vec<_>>().join(", ")))
+                );
             }
             FieldValidation::Warn => warnings.extend(unknown),
             FieldValidation::Strict | FieldValidation::Ignore => {}
@@ -261,7 +276,10 @@ impl Served {
     fn coerce(&self, write: &Write<'_>, object: &mut Value) -> Result<Vec<String>, Status> {
         within_limits(object)?;
         if !object.is_object() {
-            return Err(Status::bad_request(format!("the body must be an object, but it is {}", body::kind_of(object))));
+            return Err(Status::bad_request(format!(
+                "the body must be an object, but it is {}",
+                body::kind_of(object)
+            )));
         }
         let (version, kind) = (self.api_version(), &self.definition().names.kind);
         for (field, own) in [("apiVersion", &version), ("kind", kind)] {
@@ -275,17 +293,19 @@ impl Served {
         }
         if object["apiVersion"] != version {
             let found = text(&object["apiVersion"]);
-            let message = format!("the API version in the data ({found}) does not match the expected API version ({version})");
+            let message =
+                format!("the API version in the data ({found}) does not match the expected API version ({version})");
             return Err(Status::bad_request(message));
         }
         if object["metadata"].is_null() {
             object["metadata"] = json!({});
         }
-        let mut found = prune::coerce(self.schema(), object);
+        let mut found = prune::coerce(self.schema(), object, "");
         if self.is_definitions() {
-            crd::coerce(self.schema(), object, &mut found);
+            crd::coerce(object, &mut found);
         }
-        let (unknown, mistyped): (Vec<Problem>, Vec<Problem>) = found.into_iter().partition(|p| p.fault == Fault::Unknown);
+        let (unknown, mistyped): (Vec<Problem>, Vec<Problem>) =
+            found.into_iter().partition(|p| p.fault == Fault::Unknown);
         if let Some(first) = mistyped.first() {
             return Err(self.undecodable(&first.message));
         }
@@ -293,7 +313,8 @@ impl Served {
         Ok(unknown.into_iter().map(|problem| problem.field).collect())
     }
 
-    fn fill(&self, object: &mut Value) -> Result<(), Status> {
+    /// Fills in defaults.
+    pub(crate) fn fill(&self, object: &mut Value) -> Result<(), Status> {
         let mut room = MAX_OBJECT_BYTES;
         prune::default(self.schema(), object, &mut room);
         if self.is_definitions() {

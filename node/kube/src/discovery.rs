@@ -1,5 +1,7 @@
 //! API discovery, in the legacy form (a document per group and version) and the aggregated form. Generated from [`crate::resource`].
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use crate::negotiate::AcceptEntry;
@@ -12,6 +14,19 @@ pub struct Document {
     pub content_type: String,
     /// The body.
     pub body: Value,
+}
+
+/// Resources of one group and version that are not built in. Of a group's versions, the first is preferred.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Extra {
+    /// `example.com`.
+    pub group: String,
+    /// `v1`.
+    pub version: String,
+    /// The rows of an APIResourceList.
+    pub resources: Vec<Value>,
+    /// Whether the server behind it does not answer, so that the rows may be old or missing.
+    pub stale: bool,
 }
 
 /// The emulated Kubernetes version, which clients use for skew checks.
@@ -39,7 +54,7 @@ pub fn version(build: &str) -> Value {
 /// `/api`.
 #[must_use]
 pub fn core(accept: &[AcceptEntry]) -> Document {
-    aggregated(accept, true).unwrap_or_else(|| {
+    aggregated(accept, &[""], &[]).unwrap_or_else(|| {
         plain(json!({
             "kind": "APIVersions",
             "versions": ["v1"],
@@ -50,18 +65,19 @@ pub fn core(accept: &[AcceptEntry]) -> Document {
 
 /// `/apis`.
 #[must_use]
-pub fn groups(accept: &[AcceptEntry]) -> Document {
-    aggregated(accept, false).unwrap_or_else(|| {
-        let groups: Vec<Value> = group_names().iter().map(|group| group_document(group)).collect();
+pub fn groups(accept: &[AcceptEntry], extra: &[Extra]) -> Document {
+    let names = group_names(extra);
+    aggregated(accept, &names, extra).unwrap_or_else(|| {
+        let groups: Vec<Value> = names.iter().map(|group| group_document(group, extra)).collect();
         plain(json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}))
     })
 }
 
 /// `/apis/GROUP`; `None`: no such group.
 #[must_use]
-pub fn group(group: &str) -> Option<Document> {
-    group_names().contains(&group).then(|| {
-        let mut body = group_document(group);
+pub fn group(group: &str, extra: &[Extra]) -> Option<Document> {
+    group_names(extra).contains(&group).then(|| {
+        let mut body = group_document(group, extra);
         body["kind"] = "APIGroup".into();
         body["apiVersion"] = "v1".into();
         plain(body)
@@ -70,8 +86,8 @@ pub fn group(group: &str) -> Option<Document> {
 
 /// `/api/v1` and `/apis/GROUP/VERSION`; `None`: no such version.
 #[must_use]
-pub fn resources(group: &str, version: &str) -> Option<Document> {
-    let rows: Vec<Value> = of(group, version).flat_map(legacy_rows).collect();
+pub fn resources(group: &str, version: &str, extra: &[Extra]) -> Option<Document> {
+    let rows = rows(group, version, extra);
     (!rows.is_empty()).then(|| {
         plain(json!({
             "kind": "APIResourceList",
@@ -90,34 +106,35 @@ fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-/// The groups besides the core group, in the order of the table.
-fn group_names() -> Vec<&'static str> {
-    let mut names: Vec<&'static str> = Vec::new();
-    for resource in resource::all().filter(|resource| !resource.group.is_empty()) {
-        if !names.contains(&resource.group) {
-            names.push(resource.group);
-        }
-    }
-    names
+/// Each group and version, in the order of the table and then of `extra`; some repeatedly.
+fn group_versions(extra: &[Extra]) -> Vec<(&str, &str)> {
+    let mut all: Vec<(&str, &str)> = resource::all().map(|resource| (resource.group, resource.version)).collect();
+    all.extend(extra.iter().map(|extra| (extra.group.as_str(), extra.version.as_str())));
+    all
 }
 
-fn versions(group: &str) -> Vec<&'static str> {
-    let mut versions: Vec<&'static str> = Vec::new();
-    for resource in resource::all().filter(|resource| resource.group == group) {
-        if !versions.contains(&resource.version) {
-            versions.push(resource.version);
-        }
-    }
-    versions
+/// The groups besides the core group.
+fn group_names(extra: &[Extra]) -> Vec<&str> {
+    let mut seen = BTreeSet::from([""]);
+    group_versions(extra).into_iter().map(|(group, _)| group).filter(|group| seen.insert(*group)).collect()
 }
 
-fn of<'a>(group: &'a str, version: &'a str) -> impl Iterator<Item = &'static Resource> + 'a {
-    resource::all().filter(move |resource| resource.group == group && resource.version == version)
+fn versions<'a>(group: &str, extra: &'a [Extra]) -> Vec<&'a str> {
+    let mut seen = BTreeSet::new();
+    let own = group_versions(extra).into_iter().filter(|(of, _)| *of == group);
+    own.map(|(_, version)| version).filter(|version| seen.insert(*version)).collect()
 }
 
-fn group_document(group: &str) -> Value {
-    let row = |version: &&'static str| json!({"groupVersion": group_version(group, version), "version": version});
-    let versions = versions(group);
+/// The rows of an APIResourceList, from which the aggregated form is made too.
+fn rows(group: &str, version: &str, extra: &[Extra]) -> Vec<Value> {
+    let built_in = resource::all().filter(|resource| resource.group == group && resource.version == version);
+    let added = extra.iter().filter(|extra| extra.group == group && extra.version == version);
+    built_in.flat_map(legacy_rows).chain(added.flat_map(|extra| extra.resources.iter().cloned())).collect()
+}
+
+fn group_document(group: &str, extra: &[Extra]) -> Value {
+    let row = |version: &&str| json!({"groupVersion": group_version(group, version), "version": version});
+    let versions = versions(group, extra);
     json!({
         "name": group,
         "versions": versions.iter().map(row).collect::<Vec<_>>(),
@@ -158,14 +175,13 @@ fn legacy_rows(resource: &'static Resource) -> Vec<Value> {
 }
 
 /// The aggregated form, if the client accepts a supported version of it. Any other version would make the client see no resources.
-fn aggregated(accept: &[AcceptEntry], core: bool) -> Option<Document> {
+fn aggregated(accept: &[AcceptEntry], groups: &[&str], extra: &[Extra]) -> Option<Document> {
     let asked = accept.iter().find_map(|entry| {
         let fits = entry.parameter("g") == Some("apidiscovery.k8s.io")
             && entry.parameter("as") == Some("APIGroupDiscoveryList");
         entry.parameter("v").filter(|version| fits && matches!(*version, "v2" | "v2beta1")).map(str::to_owned)
     })?;
-    let groups: Vec<&str> = if core { vec![""] } else { group_names() };
-    let items: Vec<Value> = groups.into_iter().map(aggregated_group).collect();
+    let items: Vec<Value> = groups.iter().map(|group| aggregated_group(group, extra)).collect();
     Some(Document {
         content_type: format!("application/json;g=apidiscovery.k8s.io;v={asked};as=APIGroupDiscoveryList"),
         body: json!({
@@ -177,42 +193,50 @@ fn aggregated(accept: &[AcceptEntry], core: bool) -> Option<Document> {
     })
 }
 
-fn aggregated_group(group: &str) -> Value {
-    let versions: Vec<Value> = versions(group)
+fn aggregated_group(group: &str, extra: &[Extra]) -> Value {
+    let versions: Vec<Value> = versions(group, extra)
         .into_iter()
         .map(|version| {
-            let resources: Vec<Value> = of(group, version).map(aggregated_row).collect();
-            json!({"version": version, "freshness": "Current", "resources": resources})
+            let rows = rows(group, version, extra);
+            let resources: Vec<Value> =
+                rows.iter().filter_map(|row| aggregated_row(group, version, row, &rows)).collect();
+            let stale = extra.iter().any(|extra| extra.stale && extra.group == group && extra.version == version);
+            let freshness = if stale { "Stale" } else { "Current" };
+            json!({"version": version, "freshness": freshness, "resources": resources})
         })
         .collect();
     json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
 }
 
-fn aggregated_row(resource: &'static Resource) -> Value {
-    let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
-    let own = kind(resource.group, resource.version, resource.kind_name);
-    let part = |info: &SubresourceInfo| {
-        let (group, version, name) = info.kind;
-        let answers = if version.is_empty() { own.clone() } else { kind(group, version, name) };
-        json!({"subresource": info.name, "responseKind": answers, "verbs": info.verbs})
+/// One of `rows` with its subresources; `None` if it is a subresource itself.
+fn aggregated_row(group: &str, version: &str, own: &Value, rows: &[Value]) -> Option<Value> {
+    let name = own["name"].as_str().filter(|name| !name.contains('/'))?;
+    let kind = |row: &Value| match row.get("version") {
+        Some(other) => json!({"group": row["group"].as_str().unwrap_or(""), "version": other, "kind": row["kind"]}),
+        None => json!({"group": group, "version": version, "kind": row["kind"]}),
     };
+    let part = |row: &Value| {
+        let part = row["name"].as_str()?.strip_prefix(name)?.strip_prefix('/')?;
+        Some(json!({"subresource": part, "responseKind": kind(row), "verbs": row["verbs"]}))
+    };
+    let scope = if own["namespaced"] == true { "Namespaced" } else { "Cluster" };
     let mut row = json!({
-        "resource": resource.plural,
-        "responseKind": own,
-        "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
-        "singularResource": resource.singular,
-        "verbs": resource.verbs,
+        "resource": name,
+        "responseKind": kind(own),
+        "scope": scope,
+        "singularResource": own["singularName"],
+        "verbs": own["verbs"],
     });
-    if !resource.short_names.is_empty() {
-        row["shortNames"] = json!(resource.short_names);
+    for field in ["shortNames", "categories"] {
+        if let Some(list) = own.get(field) {
+            row[field] = list.clone();
+        }
     }
-    if resource.in_all {
-        row["categories"] = json!(["all"]);
+    let parts: Vec<Value> = rows.iter().filter_map(part).collect();
+    if !parts.is_empty() {
+        row["subresources"] = parts.into();
     }
-    if !resource.subresources.is_empty() {
-        row["subresources"] = resource.subresources.iter().map(part).collect();
-    }
-    row
+    Some(row)
 }
 
 #[cfg(test)]
@@ -226,38 +250,38 @@ mod tests {
 
     #[test]
     fn a_client_gets_the_version_that_it_asks_for_and_no_other() {
-        let document = groups(&parse_accept(KUBECTL_1_29));
+        let document = groups(&parse_accept(KUBECTL_1_29), &[]);
         assert_eq!(document.body["apiVersion"], "apidiscovery.k8s.io/v2beta1");
         assert_eq!(document.content_type, KUBECTL_1_29.split(',').next().unwrap());
         let both = format!("application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,{KUBECTL_1_29}");
         assert_eq!(core(&parse_accept(&both)).body["apiVersion"], "apidiscovery.k8s.io/v2");
-        assert_eq!(groups(&parse_accept("application/json")).body["kind"], "APIGroupList");
+        assert_eq!(groups(&parse_accept("application/json"), &[]).body["kind"], "APIGroupList");
         let unknown = "application/json;g=apidiscovery.k8s.io;v=v9;as=APIGroupDiscoveryList,application/json";
         assert_eq!(core(&parse_accept(unknown)).body["kind"], "APIVersions");
     }
 
     #[test]
     fn both_forms_name_the_same_resources() {
-        let legacy = resources("apps", "v1").unwrap().body;
+        let legacy = resources("apps", "v1", &[]).unwrap().body;
         let names: Vec<&str> =
             legacy["resources"].as_array().unwrap().iter().map(|r| r["name"].as_str().unwrap()).collect();
         assert!(names.contains(&"deployments") && names.contains(&"deployments/scale"), "{names:?}");
-        let body = groups(&parse_accept(KUBECTL_1_29)).body;
+        let body = groups(&parse_accept(KUBECTL_1_29), &[]).body;
         let apps = body["items"].as_array().unwrap().iter().find(|group| group["metadata"]["name"] == "apps").unwrap();
         let rows = apps["versions"][0]["resources"].as_array().unwrap();
         let deployments = rows.iter().find(|row| row["resource"] == "deployments").unwrap();
         assert_eq!(deployments["shortNames"][0], "deploy");
-        assert_eq!(resources("apps", "v9"), None);
+        assert_eq!(resources("apps", "v9", &[]), None);
     }
 
     #[test]
     fn metrics_come_last_and_their_names_do_not_clash() {
         for (accept, name) in [("application/json", "/name"), (KUBECTL_1_29, "/metadata/name")] {
-            let body = groups(&parse_accept(accept)).body;
+            let body = groups(&parse_accept(accept), &[]).body;
             let list = body.get("groups").or_else(|| body.get("items")).unwrap().as_array().unwrap().clone();
             assert_eq!(list.last().unwrap().pointer(name).unwrap(), "metrics.k8s.io");
         }
-        let rows = resources("metrics.k8s.io", "v1beta1").unwrap().body["resources"].clone();
+        let rows = resources("metrics.k8s.io", "v1beta1", &[]).unwrap().body["resources"].clone();
         assert_eq!(
             (&rows[1]["name"], &rows[1]["singularName"], &rows[1]["kind"]),
             (&json!("pods"), &json!(""), &json!("PodMetrics"))
@@ -270,7 +294,7 @@ mod tests {
         for (name, preferred, other) in
             [("autoscaling", "v2", "v1"), ("batch", "v1", "v1beta1"), ("policy", "v1", "v1beta1")]
         {
-            let body = group(name).unwrap().body;
+            let body = group(name, &[]).unwrap().body;
             assert_eq!(body["preferredVersion"]["version"], preferred);
             assert_eq!(body["versions"][1]["version"], other);
         }

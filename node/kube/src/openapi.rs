@@ -3,12 +3,13 @@
 //! Version 3 declares server-side field validation, so kubectl skips its own. Version 2 serves older clients, as JSON and as protobuf (see
 //! `document`). Types and paths are in the submodules.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::resource::{self, Resource};
+use crate::schema::meta::OBJECT_META;
 
 mod document;
 mod operations;
@@ -19,18 +20,57 @@ pub const V2_CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.
 
 /// The OpenAPI version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Dialect {
+pub enum Dialect {
+    /// Swagger 2.0.
     V2,
+    /// OpenAPI 3.0.
     V3,
+}
+
+/// One version of a kind that is not built in.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Extra {
+    /// `example.com`.
+    pub group: String,
+    /// `v1`.
+    pub version: String,
+    /// `widgets`.
+    pub plural: String,
+    /// `Widget`.
+    pub kind: String,
+    /// Whether its objects are in a namespace.
+    pub namespaced: bool,
+    /// Such as `status`.
+    pub subresources: Vec<&'static str>,
+    /// Its schema, in the dialect of the document. It may hold [`metadata_property`].
+    pub schema: Value,
+}
+
+/// The schema of the field `metadata` of an [`Extra`].
+#[must_use]
+pub fn metadata_property(dialect: Dialect) -> Value {
+    let reference = types::reference(OBJECT_META.name, dialect);
+    let mut property = if dialect == Dialect::V2 { reference } else { json!({"allOf": [reference]}) };
+    property["description"] = "Standard object's metadata.".into();
+    property
 }
 
 /// `/openapi/v3`: where the document of each group and version is. The address holds a hash, for clients' caches.
 #[must_use]
 pub fn index() -> Value {
-    let mut paths = Map::new();
+    index_with(&BTreeMap::new())
+}
+
+/// The same with further groups and versions, each with a text that changes whenever its document does.
+#[must_use]
+pub fn index_with(revisions: &BTreeMap<(String, String), String>) -> Value {
+    let (mut paths, mut all) = (Map::new(), revisions.clone());
     for (group, version) in group_versions() {
-        let name = path_name(group, version);
         let text = document(group, version).unwrap_or_default().to_string();
+        all.entry((group.to_owned(), version.to_owned())).or_default().push_str(&text);
+    }
+    for ((group, version), text) in all {
+        let name = path_name(&group, &version);
         let hash: String = Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02X}")).collect();
         paths.insert(name.clone(), json!({"serverRelativeURL": format!("/openapi/v3/{name}?hash={hash}")}));
     }
@@ -40,8 +80,14 @@ pub fn index() -> Value {
 /// `/openapi/v3/api/v1` and `/openapi/v3/apis/GROUP/VERSION`; `None`: no such group.
 #[must_use]
 pub fn document(group: &str, version: &str) -> Option<Value> {
+    document_with(group, version, Vec::new())
+}
+
+/// The same with further kinds of that group and version.
+#[must_use]
+pub fn document_with(group: &str, version: &str, extra: Vec<Extra>) -> Option<Value> {
     let resources = resource::all().filter(|resource| resource.group == group && resource.version == version);
-    let (schemas, paths) = described(resources, Dialect::V3);
+    let (schemas, paths) = described(resources, extra, Dialect::V3);
     (!paths.is_empty()).then(|| {
         json!({
             "openapi": "3.0.0",
@@ -55,7 +101,13 @@ pub fn document(group: &str, version: &str) -> Option<Value> {
 /// `/openapi/v2` as JSON: everything in one document.
 #[must_use]
 pub fn v2() -> Value {
-    let (definitions, paths) = described(resource::all(), Dialect::V2);
+    v2_with(Vec::new())
+}
+
+/// The same with further kinds.
+#[must_use]
+pub fn v2_with(extra: Vec<Extra>) -> Value {
+    let (definitions, paths) = described(resource::all(), extra, Dialect::V2);
     json!({
         "swagger": "2.0",
         "info": {"title": "skein", "version": "v1"},
@@ -67,12 +119,19 @@ pub fn v2() -> Value {
 /// The same as protobuf, in the form of gnostic's `openapi.v2.Document`.
 #[must_use]
 pub fn v2_protobuf() -> Vec<u8> {
-    document::encode(&v2())
+    protobuf(&v2())
+}
+
+/// Any document of version 2 as protobuf.
+#[must_use]
+pub fn protobuf(v2: &Value) -> Vec<u8> {
+    document::encode(v2)
 }
 
 /// The types and the paths of some resources.
 fn described(
     resources: impl Iterator<Item = &'static Resource>,
+    extra: Vec<Extra>,
     dialect: Dialect,
 ) -> (Map<String, Value>, Map<String, Value>) {
     let (mut schemas, mut paths) = (Map::new(), Map::new());
@@ -84,6 +143,17 @@ fn described(
             schema["x-kubernetes-group-version-kind"] = kinds.into();
         }
         operations::add(&mut paths, resource, dialect);
+    }
+    for kind in extra {
+        types::add(&mut schemas, &OBJECT_META, dialect);
+        let domain: Vec<&str> = kind.group.rsplit('.').collect();
+        let name = format!("{}.{}.{}", domain.join("."), kind.version, kind.kind);
+        let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
+        operations::add_extra(&mut paths, &kind, &name, &gvk, dialect);
+        if let Value::Object(mut schema) = kind.schema {
+            schema.insert("x-kubernetes-group-version-kind".to_owned(), json!([gvk]));
+            schemas.entry(name).or_insert(Value::Object(schema));
+        }
     }
     (schemas, paths)
 }

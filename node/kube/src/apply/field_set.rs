@@ -9,7 +9,7 @@ use skein_crdt_state::path::Step;
 use crate::schema::Field;
 
 /// The deepest nesting that is read; nothing that is stored is deeper.
-const MAX_DEPTH: usize = 64;
+const MAX_DEPTH: usize = 120;
 
 /// One step of a path in a set.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -279,7 +279,7 @@ mod tests {
         for wrong in [json!([]), json!({"spec": {}}), json!({"f:a": 1}), json!({"k:[]": {}}), json!({"é": {}})] {
             assert_eq!(FieldSet::from_fields_v1(&wrong), None, "{wrong}");
         }
-        let deep = (0..100).fold(json!({}), |inner, _| json!({"f:a": inner}));
+        let deep = (0..130).fold(json!({}), |inner, _| json!({"f:a": inner}));
         assert_eq!(FieldSet::from_fields_v1(&deep), None);
     }
 

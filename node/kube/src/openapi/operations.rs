@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::types::reference;
-use super::{Dialect, gvk, path_name};
+use super::{Dialect, Extra, gvk, path_name};
 use crate::resource::Resource;
 
 const WRITE: &[&str] = &["dryRun", "fieldManager", "fieldValidation"];
@@ -16,12 +16,49 @@ const PATCHES: [&str; 4] = [
     "application/strategic-merge-patch+json",
 ];
 
+/// What the operations on a kind have in common.
+struct Described<'a> {
+    /// The name of its schema.
+    schema: &'a str,
+    gvk: &'a Value,
+    namespaced: bool,
+    /// A kind that is not built in takes no strategic patch.
+    is_extra: bool,
+    dialect: Dialect,
+}
+
 /// Adds the paths of a resource's objects.
 pub(super) fn add(paths: &mut Map<String, Value>, resource: &'static Resource, dialect: Dialect) {
-    let scope = if resource.namespaced { "/namespaces/{namespace}" } else { "" };
-    let collection = format!("/{}{scope}/{}", path_name(resource.group, resource.version), resource.plural);
+    let (gvk, namespaced) = (gvk(resource), resource.namespaced);
+    let kind = Described { schema: resource.schema.name, gvk: &gvk, namespaced, is_extra: false, dialect };
+    let collection = collection(resource.group, resource.version, resource.plural, namespaced);
+    add_paths(paths, &kind, &collection, "", resource.verbs);
+}
+
+/// Adds the paths of a kind that is not built in, whose schema has this name.
+pub(super) fn add_extra(paths: &mut Map<String, Value>, extra: &Extra, schema: &str, gvk: &Value, dialect: Dialect) {
+    let kind = Described { schema, gvk, namespaced: extra.namespaced, is_extra: true, dialect };
+    let path = |namespaced: bool| collection(&extra.group, &extra.version, &extra.plural, namespaced);
+    let own = path(extra.namespaced);
+    add_paths(paths, &kind, &own, "", &["create", "delete", "deletecollection", "get", "list", "patch", "update"]);
+    // A Scale is another kind, which these documents do not describe.
+    for name in extra.subresources.iter().filter(|name| **name != "scale") {
+        add_paths(paths, &kind, &own, &format!("/{name}"), &["get", "patch", "update"]);
+    }
+    if extra.namespaced {
+        add_paths(paths, &Described { namespaced: false, ..kind }, &path(false), "", &["list"]);
+    }
+}
+
+fn collection(group: &str, version: &str, plural: &str, namespaced: bool) -> String {
+    let scope = if namespaced { "/namespaces/{namespace}" } else { "" };
+    format!("/{}{scope}/{plural}", path_name(group, version))
+}
+
+/// `below` follows the name of an object.
+fn add_paths(paths: &mut Map<String, Value>, kind: &Described<'_>, collection: &str, below: &str, verbs: &[&str]) {
     let (mut of_collection, mut of_object) = (Map::new(), Map::new());
-    for verb in resource.verbs {
+    for verb in verbs {
         let (path, method, action, parameters) = match *verb {
             "list" => (&mut of_collection, "get", "list", LIST),
             "create" => (&mut of_collection, "post", "post", WRITE),
@@ -32,35 +69,37 @@ pub(super) fn add(paths: &mut Map<String, Value>, resource: &'static Resource, d
             "deletecollection" => (&mut of_collection, "delete", "deletecollection", LIST),
             _ => continue,
         };
-        path.insert(method.to_owned(), operation(resource, action, parameters, dialect));
+        path.insert(method.to_owned(), operation(kind, action, parameters));
     }
-    let in_path: &[&str] = if resource.namespaced { &["namespace"] } else { &[] };
+    let in_path: &[&str] = if kind.namespaced { &["namespace"] } else { &[] };
     for (path, mut item, in_path) in [
-        (format!("{collection}/{{name}}"), of_object, [&["name"], in_path].concat()),
-        (collection, of_collection, in_path.to_vec()),
+        (format!("{collection}/{{name}}{below}"), of_object, [&["name"], in_path].concat()),
+        (collection.to_owned(), of_collection, in_path.to_vec()),
     ] {
         if item.is_empty() {
             continue;
         }
         if !in_path.is_empty() {
-            let parameters = in_path.iter().map(|name| parameter(name, "path", dialect));
+            let parameters = in_path.iter().map(|name| parameter(name, "path", kind.dialect));
             item.insert("parameters".to_owned(), parameters.collect());
         }
         paths.insert(path, item.into());
     }
 }
 
-fn operation(resource: &'static Resource, action: &str, parameters: &[&str], dialect: Dialect) -> Value {
-    let schema = reference(resource.schema, dialect);
+fn operation(kind: &Described<'_>, action: &str, parameters: &[&str]) -> Value {
+    let dialect = kind.dialect;
+    let schema = reference(kind.schema, dialect);
+    let patches = &PATCHES[..PATCHES.len() - usize::from(kind.is_extra)];
     let mut all: Vec<Value> = parameters.iter().map(|name| parameter(name, "query", dialect)).collect();
     let takes_object = matches!(action, "post" | "put");
-    let mut operation = json!({"x-kubernetes-action": action, "x-kubernetes-group-version-kind": gvk(resource)});
+    let mut operation = json!({"x-kubernetes-action": action, "x-kubernetes-group-version-kind": kind.gvk});
     match dialect {
         Dialect::V2 => {
             operation["responses"] = json!({"200": {"description": "OK", "schema": schema}});
             operation["produces"] = json!(["application/json"]);
             if action == "patch" {
-                operation["consumes"] = json!(PATCHES);
+                operation["consumes"] = json!(patches);
             }
             if takes_object || action == "patch" {
                 let schema = if takes_object { schema } else { json!({"type": "object"}) };
@@ -71,6 +110,10 @@ fn operation(resource: &'static Resource, action: &str, parameters: &[&str], dia
             let content = json!({"application/json": {"schema": schema}});
             operation["responses"] = json!({"200": {"description": "OK", "content": content}});
             if takes_object {
+                operation["requestBody"] = json!({"required": true, "content": content});
+            } else if action == "patch" && kind.is_extra {
+                let body = |name: &&str| ((*name).to_owned(), json!({"schema": {"type": "object"}}));
+                let content: Map<String, Value> = patches.iter().map(body).collect();
                 operation["requestBody"] = json!({"required": true, "content": content});
             }
         }

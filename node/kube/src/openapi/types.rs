@@ -34,10 +34,10 @@ pub(super) fn add(schemas: &mut Map<String, Value>, schema: &'static TypeSchema,
 }
 
 /// A reference to a type.
-pub(super) fn reference(schema: &TypeSchema, dialect: Dialect) -> Value {
+pub(super) fn reference(name: &str, dialect: Dialect) -> Value {
     match dialect {
-        Dialect::V2 => json!({"$ref": format!("#/definitions/{}", schema.name)}),
-        Dialect::V3 => json!({"$ref": format!("#/components/schemas/{}", schema.name)}),
+        Dialect::V2 => json!({"$ref": format!("#/definitions/{name}")}),
+        Dialect::V3 => json!({"$ref": format!("#/components/schemas/{name}")}),
     }
 }
 
@@ -68,6 +68,9 @@ fn property(schemas: &mut Map<String, Value>, field: &'static Field, dialect: Di
         Support::NotYet => {
             value["description"] =
                 "Known to Kubernetes and not honoured by skein yet: refused where skein would have to.".into();
+        }
+        Support::System if field.name == "creationTimestamp" => {
+            value["description"] = "CreationTimestamp is a timestamp that the system sets at creation.".into();
         }
         Support::System => value["description"] = "Set by the system; what a client sends is dropped.".into(),
     }
@@ -121,8 +124,8 @@ fn of_type(schemas: &mut Map<String, Value>, ty: &'static Ty, dialect: Dialect) 
         (Ty::Object(schema), _) => {
             add(schemas, schema, dialect);
             match dialect {
-                Dialect::V2 => reference(schema, dialect),
-                Dialect::V3 => json!({"allOf": [reference(schema, dialect)]}),
+                Dialect::V2 => reference(schema.name, dialect),
+                Dialect::V3 => json!({"allOf": [reference(schema.name, dialect)]}),
             }
         }
         (Ty::List(of), _) => json!({"type": "array", "items": of_type(schemas, of, dialect)}),

@@ -1,0 +1,237 @@
+//! Validation of a schema. It must be structural: every field has a type outside `allOf`, `anyOf`, `oneOf` and `not`, so
+//! that pruning, defaults and owners do not depend on which alternative holds.
+
+use serde_json::Value;
+use skein_cel::Budget;
+use skein_kube::status::Problem;
+use skein_values::json::elements;
+
+use super::keywords::{COMBINATIONS, KEYWORDS, REFUSED};
+use crate::definition::text;
+use crate::limits::MAX_PROBLEMS;
+use crate::pattern::PatternError;
+use crate::rules::{self, Place, Rule};
+use crate::schema::{List, Schema, Type};
+use crate::{format, prune, validate};
+
+/// What only the structure may say, and no alternative.
+const STRUCTURAL: [&str; 9] = [
+    "additionalProperties",
+    "default",
+    "nullable",
+    "x-kubernetes-embedded-resource",
+    "x-kubernetes-list-map-keys",
+    "x-kubernetes-list-type",
+    "x-kubernetes-map-type",
+    "x-kubernetes-preserve-unknown-fields",
+    "x-kubernetes-validations",
+];
+
+/// Validates the schema of a version.
+pub(super) fn validate(written: &Value, path: &str, budget: &mut Budget, problems: &mut Vec<Problem>) {
+    let schema = Schema::of_resource(written);
+    if !matches!(schema.of_type, Type::Object | Type::Any) {
+        problems.push(Problem::invalid(format!("{path}.type"), &written["type"], "must be object at the root"));
+    }
+    if schema.nullable {
+        problems.push(Problem::forbidden(format!("{path}.nullable"), "nullable cannot be true at the root"));
+    }
+    if let Some(metadata) = schema.properties.get("metadata")
+        && (metadata.default.is_some()
+            || metadata.properties.keys().any(|name| name != "name" && name != "generateName"))
+    {
+        let why = "must not specify anything other than name and generateName";
+        problems.push(Problem::forbidden(format!("{path}.properties[metadata]"), why));
+    }
+    Walk { budget, problems }.level(&schema, written, path, true);
+}
+
+struct Walk<'a> {
+    budget: &'a mut Budget,
+    problems: &'a mut Vec<Problem>,
+}
+
+impl Walk<'_> {
+    /// `has_past`: whether an update can tell what a value here was before. In lists that needs keys.
+    fn level(&mut self, schema: &Schema, written: &Value, path: &str, has_past: bool) {
+        if self.problems.len() >= MAX_PROBLEMS {
+            return;
+        }
+        let before = self.problems.len();
+        self.keywords(schema, written, path);
+        self.shape(schema, written, path);
+        self.list(schema, written, path);
+        for (index, rule) in schema.rules.iter().enumerate() {
+            self.rule(schema, rule, &format!("{path}.x-kubernetes-validations[{index}]"), has_past);
+        }
+        for (name, inner) in &schema.properties {
+            self.level(inner, &written["properties"][name], &format!("{path}.properties[{name}]"), has_past);
+        }
+        let is_keyed = matches!(schema.list, List::Map(_));
+        for (keyword, inner, has_past) in
+            [("additionalProperties", &schema.additional, has_past), ("items", &schema.items, has_past && is_keyed)]
+        {
+            if let Some(inner) = inner.as_deref().filter(|_| written[keyword].is_object()) {
+                self.level(inner, &written[keyword], &format!("{path}.{keyword}"), has_past);
+            }
+        }
+        if let Some(default) = schema.default.as_ref().filter(|_| self.problems.len() == before) {
+            self.default(schema, written, default, &format!("{path}.default"));
+        }
+    }
+
+    /// What holds for every schema, also for an alternative.
+    fn keywords(&mut self, schema: &Schema, written: &Value, path: &str) {
+        validate::value(&KEYWORDS, written, None, path, self.problems);
+        for keyword in REFUSED.split(' ').filter(|keyword| written.get(*keyword).is_some()) {
+            self.problems.push(Problem::forbidden(format!("{path}.{keyword}"), &format!("{keyword} is not supported")));
+        }
+        if written["uniqueItems"] == true {
+            let why = "uniqueItems cannot be true; use x-kubernetes-list-type: set";
+            self.problems.push(Problem::forbidden(format!("{path}.uniqueItems"), why));
+        }
+        let Some(checks) = &schema.checks else { return };
+        if let Some(Err(error)) = checks.pattern.as_ref().map(|pattern| pattern.regex()) {
+            let (field, why) = (format!("{path}.pattern"), error.to_string());
+            self.problems.push(match error {
+                PatternError::Invalid(_) => Problem::invalid(field, &written["pattern"], &why),
+                PatternError::UnicodeClass => Problem::ignored(field, &why),
+            });
+        }
+        let named = text(&written["format"]);
+        if schema.of_type == Type::String && !named.is_empty() && format::holds(named, "").is_none() {
+            self.problems
+                .push(Problem::ignored(format!("{path}.format"), &format!("the format {named:?} is not checked")));
+        }
+        for (keyword, all) in COMBINATIONS.into_iter().zip([&checks.all_of, &checks.any_of, &checks.one_of]) {
+            for (index, inner) in all.iter().enumerate() {
+                self.alternative(inner, &written[keyword][index], &format!("{path}.{keyword}[{index}]"));
+            }
+        }
+        if let Some(inner) = &checks.not {
+            self.alternative(inner, &written["not"], &format!("{path}.not"));
+        }
+    }
+
+    fn alternative(&mut self, schema: &Schema, written: &Value, path: &str) {
+        if self.problems.len() >= MAX_PROBLEMS {
+            return;
+        }
+        self.keywords(schema, written, path);
+        // These two are how `x-kubernetes-int-or-string` is spelt out.
+        let has_type = !matches!(schema.of_type, Type::Any | Type::Integer | Type::String);
+        let misplaced = STRUCTURAL.into_iter().filter(|keyword| written.get(*keyword).is_some());
+        for keyword in misplaced.chain(has_type.then_some("type")) {
+            self.problems.push(Problem::forbidden(format!("{path}.{keyword}"), "must be empty to be structural"));
+        }
+        for (name, inner) in &schema.properties {
+            self.alternative(inner, &written["properties"][name], &format!("{path}.properties[{name}]"));
+        }
+        if let Some(inner) = &schema.items {
+            self.alternative(inner, &written["items"], &format!("{path}.items"));
+        }
+    }
+
+    fn shape(&mut self, schema: &Schema, written: &Value, path: &str) {
+        let is_embedded = written["x-kubernetes-embedded-resource"] == true;
+        let additional = &written["additionalProperties"];
+        let mut require = |lacks: bool, keyword: &str, why: &str| {
+            self.problems.extend(lacks.then(|| Problem::required(format!("{path}.{keyword}"), why)));
+        };
+        let is_untyped = schema.of_type == Type::Any && written["type"].is_null();
+        require(is_untyped && !schema.preserve, "type", "must not be empty for specified fields and items");
+        require(schema.of_type == Type::Array && schema.items.is_none(), "items", "must be specified");
+        require(is_embedded && schema.of_type != Type::Object, "type", "must be object in an embedded resource");
+        let why = "must not be empty in an embedded resource without x-kubernetes-preserve-unknown-fields";
+        require(is_embedded && !schema.preserve && schema.properties.is_empty(), "properties", why);
+        for (keyword, needed) in [("x-kubernetes-list-type", Type::Array), ("x-kubernetes-map-type", Type::Object)] {
+            if written.get(keyword).is_some() && schema.of_type != needed {
+                let why = format!("must be {} if {keyword} is specified", needed.name());
+                self.problems.push(Problem::invalid(format!("{path}.type"), &written["type"], &why));
+            }
+        }
+        let why = match additional {
+            Value::Null => return,
+            _ if schema.resource => "must not be used at the root or in an embedded resource",
+            Value::Bool(true) => return,
+            Value::Bool(false) | Value::Object(_) if schema.properties.is_empty() => return,
+            Value::Bool(false) | Value::Object(_) => "additionalProperties and properties are mutually exclusive",
+            _ => "must be a schema or a boolean",
+        };
+        self.problems.push(Problem::forbidden(format!("{path}.additionalProperties"), why));
+    }
+
+    fn list(&mut self, schema: &Schema, written: &Value, path: &str) {
+        let (named, field) = (&written["x-kubernetes-list-map-keys"], format!("{path}.x-kubernetes-list-map-keys"));
+        if matches!(schema.list, List::Map(_)) != elements(named).next().is_some() {
+            let why = "x-kubernetes-list-type: map and x-kubernetes-list-map-keys need each other";
+            return self.problems.push(Problem::required(field, why));
+        }
+        let Some(items) = schema.items.as_deref() else { return };
+        let is_whole = matches!(items.list, List::Atomic) && (items.of_type != Type::Object || items.atomic);
+        let keys = match &schema.list {
+            List::Map(keys) => keys,
+            List::Set if !is_whole => {
+                let why = "must be atomic as items of a list with x-kubernetes-list-type: set";
+                return self.problems.push(Problem::forbidden(format!("{path}.items"), why));
+            }
+            List::Set | List::Atomic => return,
+        };
+        for key in keys {
+            let here = format!("{path}.items.properties[{key}]");
+            let is_required = elements(&written["items"]["required"]).any(|name| text(name) == key.as_str());
+            self.problems.push(match items.properties.get(key) {
+                None => Problem::invalid(field.as_str(), named, "entries must all be names of item properties"),
+                Some(of) if of.nullable || matches!(of.of_type, Type::Object | Type::Array) => {
+                    Problem::forbidden(here, "a key of a list must be a scalar, and not nullable")
+                }
+                Some(of) if of.default.is_none() && !is_required => {
+                    let why =
+                        "this property is in x-kubernetes-list-map-keys, so it must have a default or be required";
+                    Problem::required(format!("{here}.default"), why)
+                }
+                Some(_) => continue,
+            });
+        }
+    }
+
+    fn rule(&mut self, schema: &Schema, rule: &Rule, path: &str, has_past: bool) {
+        let mut refuse = |field: &str, why: &str| {
+            self.problems.push(Problem::invalid(format!("{path}.{field}"), &rule.written[field], why));
+        };
+        match rule.program().map(|program| program.uses("oldSelf")) {
+            Err(error) => refuse("rule", &format!("compilation failed: {error}")),
+            Ok(true) if !has_past => refuse("rule", "oldSelf cannot be used within a list that has no keys"),
+            Ok(false) if rule.written["optionalOldSelf"] == true => {
+                refuse("optionalOldSelf", "may not be set if oldSelf is not used in rule");
+            }
+            Ok(_) => {}
+        }
+        if let Some(Err(error)) = rule.message() {
+            refuse("messageExpression", &format!("messageExpression compilation failed: {error}"));
+        }
+        if rule.field_path().and_then(|names| names.into_iter().try_fold(schema, |at, name| at.field(name))).is_none() {
+            refuse("fieldPath", "must be a path to a field of this schema, such as .a.b or ['a']");
+        }
+    }
+
+    fn default(&mut self, schema: &Schema, written: &Value, default: &Value, path: &str) {
+        let mut found = Vec::new();
+        // Metadata keeps its fields without a schema.
+        if !path.ends_with(".properties[metadata].default")
+            && !prune::coerce(schema, &mut default.clone(), path).is_empty()
+        {
+            found.push(Problem::invalid(path, default, "must not have unknown fields"));
+        }
+        validate::value(schema, default, None, path, &mut found);
+        if found.is_empty() {
+            rules::check(
+                Place { schema, written, value: default, old: None, unchanged: false },
+                path,
+                self.budget,
+                &mut found,
+            );
+        }
+        self.problems.append(&mut found);
+    }
+}
