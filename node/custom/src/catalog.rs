@@ -39,9 +39,7 @@ impl Catalog {
     #[must_use]
     pub fn new(definitions: impl IntoIterator<Item = Arc<Definition>>) -> Self {
         let mut definitions: Vec<Arc<Definition>> = definitions.into_iter().collect();
-        definitions.sort_by_cached_key(|one| {
-            (text(&one.source()["metadata"]["creationTimestamp"]).to_owned(), one.name.clone())
-        });
+        definitions.sort_by(|a, b| (a.created_ms, &a.name).cmp(&(b.created_ms, &b.name)));
         let mut taken = BTreeSet::new();
         let entries = definitions.into_iter().map(|one| (one.name.clone(), Entry::claim(one, &mut taken))).collect();
         Catalog { entries }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 use skein_values::json::elements;
+use skein_values::time::parse_rfc3339;
 
 use crate::schema::Schema;
 
@@ -25,6 +26,9 @@ pub struct Definition {
     pub webhook: Option<Webhook>,
     /// Whether it is being deleted.
     pub terminating: bool,
+    /// When it was created, in milliseconds since the Unix epoch. `creationTimestamp` has only seconds, so set it more
+    /// exactly: it decides between two definitions that claim one name.
+    pub created_ms: u64,
     source: Arc<Value>,
 }
 
@@ -139,7 +143,8 @@ impl Definition {
             Webhook { client_config: hook["clientConfig"].clone(), review_version: known.unwrap_or("v1").to_owned() }
         });
         let (namespaced, terminating) = (spec["scope"] == "Namespaced", metadata["deletionTimestamp"].is_string());
-        Ok(Definition { name, group, names, namespaced, versions, webhook, terminating, source })
+        let created_ms = parse_rfc3339(text(&metadata["creationTimestamp"])).unwrap_or(u64::MAX);
+        Ok(Definition { name, group, names, namespaced, versions, webhook, terminating, created_ms, source })
     }
 
     /// The object that it was read from.

@@ -87,7 +87,8 @@ impl Entry {
 
     /// What tells entries apart. An applier is the same in every version.
     fn identity(&self) -> (&str, bool, &str, &str) {
-        (&self.manager, self.is_update, &self.subresource, if self.is_update { &self.api_version } else { "" })
+        let version = if self.is_update { self.api_version.as_str() } else { "" };
+        (self.manager.as_str(), self.is_update, self.subresource.as_str(), version)
     }
 
     fn described(&self) -> String {
