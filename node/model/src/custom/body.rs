@@ -1,0 +1,151 @@
+//! A stored body, with the ancestors that a merge needs.
+//!
+//! 1. The store drops a replaced external value, so a body carries its own past: for each recent ancestor, the patch that leads back to it
+//!    from one of its children.
+//! 2. A settlement remembers the ancestors of all its parents. Otherwise a later merge would take a value that was overwritten for a new one.
+//! 3. Two bodies are merged only from a single newest common ancestor. Where there are several, or the past that is kept cannot tell, any
+//!    choice could revive an overwritten value, and the difference is reported as a conflict.
+//! 4. An id is a hash of the content and the parents, so two nodes that settle alike make the same body.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use json_patch::Patch;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::settlement::Lost;
+use super::{Missing, parse};
+
+/// The most ancestors that a body remembers, and the most bytes that they take. The oldest are dropped.
+pub(super) const MAX_ANCESTORS: usize = 16;
+const MAX_PAST_BYTES: usize = 32 * 1024;
+/// The length of an id, in hexadecimal digits. Ids are compared among a few dozen bodies of one object.
+const ID_DIGITS: usize = 16;
+
+/// What is stored under [`BODY`](super::BODY).
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Body {
+    /// The object with `apiVersion` and `kind`, without metadata.
+    pub(super) value: Value,
+    pub(super) generation: u64,
+    /// What settlements could not keep, since a person last edited it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) lost: Vec<Lost>,
+    place: Place,
+    /// The deepest first, so that each comes after the one that its patch starts from.
+    past: Vec<Ancestor>,
+}
+
+/// A body's place in its object's history.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Place {
+    id: String,
+    parents: Vec<String>,
+    /// The length of the longest path to a first body.
+    depth: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Ancestor {
+    place: Place,
+    /// The id of the child that `patch` applies to.
+    child: String,
+    patch: Patch,
+}
+
+impl Body {
+    pub(super) fn read(text: Option<&str>) -> Result<Self, Missing> {
+        parse(text)
+    }
+
+    /// Only the value and the generation.
+    pub(super) fn shown(text: Option<&str>) -> Result<(Map<String, Value>, u64), Missing> {
+        #[derive(Deserialize)]
+        struct Shown {
+            value: Map<String, Value>,
+            generation: u64,
+        }
+        parse(text).map(|Shown { value, generation }| (value, generation))
+    }
+
+    /// Only the conflicts.
+    pub(super) fn lost(text: Option<&str>) -> Result<Vec<Lost>, Missing> {
+        #[derive(Deserialize)]
+        struct Reported {
+            #[serde(default)]
+            lost: Vec<Lost>,
+        }
+        parse(text).map(|Reported { lost }| lost)
+    }
+
+    /// The body that follows these, of the generation after theirs and without conflicts.
+    pub(super) fn following(parents: &[&Body], value: Value, remembers: bool) -> Self {
+        let ids: BTreeSet<&String> = parents.iter().map(|parent| &parent.place.id).collect();
+        let mut hash = blake3::Hasher::new();
+        for id in &ids {
+            hash.update(id.as_bytes());
+        }
+        let id = hash.update(value.to_string().as_bytes()).finalize().to_hex()[..ID_DIGITS].to_owned();
+        let mut past: Vec<Ancestor> = Vec::new();
+        for parent in parents.iter().filter(|_| remembers) {
+            let patch = json_patch::diff(&value, &parent.value);
+            past.push(Ancestor { place: parent.place.clone(), child: id.clone(), patch });
+            past.extend(parent.past.iter().cloned());
+        }
+        past.sort_by_key(|ancestor| (Reverse(ancestor.place.depth), ancestor.place.id.clone()));
+        past.dedup_by(|a, b| a.place.id == b.place.id);
+        let mut bytes = 0;
+        let fits = |ancestor: &&Ancestor| {
+            bytes += serde_json::to_vec(ancestor).map_or(MAX_PAST_BYTES + 1, |text| text.len());
+            bytes <= MAX_PAST_BYTES
+        };
+        past.truncate(past.iter().take(MAX_ANCESTORS).take_while(fits).count());
+        let depth = parents.iter().map(|parent| parent.place.depth + 1).max().unwrap_or(0);
+        let generation = parents.iter().map(|parent| parent.generation).max().unwrap_or(0) + 1;
+        Body { value, generation, lost: Vec::new(), place: Place { id, parents: ids.into_iter().cloned().collect(), depth }, past }
+    }
+
+    /// The value of the single newest ancestor that two bodies share, if they can tell it.
+    pub(super) fn base(&self, other: &Body) -> Option<Value> {
+        let newest = self.places().find(|place| other.knows(&place.id))?;
+        let mut shared: BTreeSet<&String> = BTreeSet::from([&newest.id]);
+        let mut all: Vec<&Place> = self.places().chain(other.places()).collect();
+        all.sort_by_key(|place| Reverse(place.depth));
+        for place in all {
+            if shared.contains(&place.id) {
+                shared.extend(&place.parents);
+            }
+        }
+        // Every other body is of one side only, and leads to the shared ones by steps that are remembered.
+        let is_apart = |side: &Body, from: &Body| {
+            side.places().filter(|place| !shared.contains(&place.id)).all(|place| {
+                !from.knows(&place.id) && place.parents.iter().all(|id| shared.contains(id) || side.knows(id))
+            })
+        };
+        (is_apart(self, other) && is_apart(other, self)).then(|| self.value_of(&newest.id))?
+    }
+
+    fn places(&self) -> impl Iterator<Item = &Place> {
+        std::iter::once(&self.place).chain(self.past.iter().map(|ancestor| &ancestor.place))
+    }
+
+    fn knows(&self, id: &str) -> bool {
+        self.places().any(|place| place.id == id)
+    }
+
+    fn value_of(&self, id: &str) -> Option<Value> {
+        let (mut wanted, mut patches) = (id, Vec::new());
+        for ancestor in self.past.iter().rev() {
+            if ancestor.place.id == wanted {
+                patches.push(&ancestor.patch);
+                wanted = &ancestor.child;
+            }
+        }
+        let mut value = (wanted == self.place.id).then(|| self.value.clone())?;
+        for patch in patches.into_iter().rev() {
+            json_patch::patch(&mut value, patch).ok()?;
+        }
+        Some(value)
+    }
+}

@@ -1,0 +1,195 @@
+//! Settling concurrent bodies after a cut.
+//!
+//! 1. The losers' changes are laid onto the winner. Where both changed a field, the winner's value stays.
+//! 2. The result is a proposal, which must pass schema, rules and webhooks as a whole like any write. If it does not, the winner stays.
+//! 3. Whatever a loser had that the new body lacks is recorded in that body, and reported as a conflict until a person edits it.
+//! 4. No other write replaces concurrent bodies, since it would drop the losers without that record.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skein_crdt_state::{Edit, Hlc, Message, ObjectState, Store, WriteId};
+use skein_gossip::NodeId;
+use skein_gossip::injected::{self, Bug};
+
+use super::body::Body;
+use super::merge::{Overlap, differences, merge};
+use super::{BODY, BODY_OWNERS, MAX_DEPTH, Missing, StoreError, Stored, is_deeper, parse, scalar, text};
+use crate::conflicts::{Conflict, MAX_CONFLICTS, Setting, excerpt};
+
+/// The longest reason of a refusal that is recorded, in characters.
+const MAX_REASON_CHARS: usize = 300;
+
+/// Who wrote a body.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Author {
+    user: String,
+    manager: String,
+    node: NodeId,
+    stamp: Hlc,
+    write: WriteId,
+}
+
+impl Author {
+    pub(super) fn of(object: &ObjectState, node: NodeId, stamp: Hlc, write: WriteId) -> Self {
+        let message = Message::parse(object.changes().get(&write).map_or("", |change| change.message.as_str()));
+        Author { user: message.user.to_owned(), manager: message.manager.to_owned(), node, stamp, write }
+    }
+
+    fn setting(self, value: String) -> Setting {
+        let Author { user, manager, node, stamp, write } = self;
+        Setting { value, plain: None, user, manager, node, stamp, write }
+    }
+}
+
+/// A field whose losing value was not kept: excerpts of both values, and the last writer on each side.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Lost {
+    path: String,
+    kept: (String, Author),
+    lost: (String, Author),
+}
+
+/// The merge of an object's concurrent bodies, before admission.
+#[derive(Debug)]
+pub struct Settlement<'a> {
+    stored: &'a Stored,
+    /// The winner first.
+    bodies: Vec<(Body, &'a Author)>,
+    merged: Value,
+    overlaps: Vec<Lost>,
+}
+
+impl Stored {
+    /// Merges the concurrent bodies. `schema` gives the OpenAPI schema of an `apiVersion`, or `null`.
+    ///
+    /// # Errors
+    /// When one of them has not arrived.
+    pub fn settlement<'s>(&self, schema: impl Fn(&str) -> &'s Value) -> Result<Settlement<'_>, Missing> {
+        let bodies = self.bodies.iter().map(|(body, author)| Ok((Body::read(text(body))?, author)));
+        let bodies: Vec<(Body, &Author)> = bodies.collect::<Result<_, Missing>>()?;
+        let ((winner, by), losers) = bodies.split_first().ok_or(Missing)?;
+        let version = &winner.value["apiVersion"];
+        let (mut merged, mut overlaps) = (winner.clone(), Vec::new());
+        for (loser, author) in losers {
+            let base = merged.base(loser).filter(|base| [base, &loser.value].iter().all(|it| it["apiVersion"] == *version));
+            let (value, found) = match base {
+                Some(base) => merge(&base, &merged.value, &loser.value, schema(version.as_str().unwrap_or_default())),
+                None => (merged.value.clone(), differences(&merged.value, &loser.value)),
+            };
+            overlaps.extend(found.iter().map(|overlap| Lost::of(overlap, by, author, "")));
+            merged = self.following(&[&merged, loser], value);
+        }
+        Ok(Settlement { stored: self, bodies, merged: merged.value, overlaps })
+    }
+}
+
+impl Settlement<'_> {
+    /// The winning body.
+    #[must_use]
+    pub fn winner(&self) -> &Value {
+        &self.bodies[0].0.value
+    }
+
+    /// The merged body, unless it is the winner, which has passed admission already.
+    #[must_use]
+    pub fn proposal(&self) -> Option<&Value> {
+        Some(&self.merged).filter(|merged| *merged != self.winner())
+    }
+
+    /// The edits that end the concurrency. `verdict` is the body that admission made of the proposal, or why it refused it. The flag says
+    /// whether something is lost.
+    ///
+    /// # Errors
+    /// When not even the winner can be stored with the record of what is lost.
+    pub fn edits(&self, verdict: Result<Value, String>) -> Result<(Vec<Edit>, bool), StoreError> {
+        let accepted = verdict.and_then(|admitted| {
+            // Admission may prune a field that a loser has set.
+            let dropped = differences(&admitted, &self.merged).into_iter().filter(|it| it.lost.is_some());
+            self.write(admitted.clone(), dropped.collect(), "").map_err(|error| error.to_string())
+        });
+        accepted.or_else(|why| {
+            let why: String = why.chars().take(MAX_REASON_CHARS).collect();
+            let note = format!(" (both sides' edits together were refused: {why})");
+            self.write(self.winner().clone(), differences(self.winner(), &self.merged), &note)
+        })
+    }
+
+    fn write(&self, value: Value, dropped: Vec<Overlap>, note: &str) -> Result<(Vec<Edit>, bool), StoreError> {
+        if is_deeper(&value, MAX_DEPTH) {
+            return Err(StoreError::TooDeep);
+        }
+        let (winner, loser) = (self.bodies[0].1, self.bodies[self.bodies.len() - 1].1);
+        let mut lost = self.overlaps.clone();
+        lost.extend(dropped.into_iter().map(|overlap| Lost::of(&overlap, winner, loser, note)));
+        lost.retain(|_| !injected::is(Bug::SettlesSilently));
+        let loses = !lost.is_empty();
+        for earlier in self.bodies.iter().flat_map(|(body, _)| &body.lost) {
+            lost.extend((!lost.contains(earlier)).then(|| earlier.clone()));
+        }
+        let mut body = self.stored.following(&self.bodies.iter().map(|(body, _)| body).collect::<Vec<_>>(), value);
+        body.lost = bounded(lost);
+        let mut edits = vec![Edit::set(BODY, scalar(&json!(body))?)];
+        if self.stored.owners.len() > 1 {
+            edits.push(Edit::set(BODY_OWNERS, scalar(&self.owners()?)?));
+        }
+        Ok((edits, loses))
+    }
+
+    /// The field managers of all sides. Otherwise an apply would never remove a field that it had set on a losing side.
+    fn owners(&self) -> Result<Value, Missing> {
+        let mut all: BTreeMap<[String; 4], Value> = BTreeMap::new();
+        for side in &self.stored.owners {
+            for entry in parse::<Vec<Value>>(text(side))? {
+                let name = ["operation", "manager", "apiVersion", "subresource"].map(|field| entry[field].to_string());
+                let fields = entry["fieldsV1"].clone();
+                json_patch::merge(&mut all.entry(name).or_insert(entry)["fieldsV1"], &fields);
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+}
+
+impl Lost {
+    fn of(overlap: &Overlap, winner: &Author, loser: &Author, note: &str) -> Self {
+        let show = |value: &Option<Value>| value.as_ref().map_or_else(|| "nothing".to_owned(), |it| excerpt(it.to_string()));
+        let (kept, lost) = (show(&overlap.kept), show(&overlap.lost) + note);
+        Lost { path: overlap.path.clone(), kept: (kept, winner.clone()), lost: (lost, loser.clone()) }
+    }
+}
+
+/// At most [`MAX_CONFLICTS`], of which the last stands for all that do not fit.
+fn bounded(mut lost: Vec<Lost>) -> Vec<Lost> {
+    let more = lost.len().saturating_sub(MAX_CONFLICTS);
+    lost.truncate(MAX_CONFLICTS);
+    if let Some(last) = lost.last_mut().filter(|_| more > 0) {
+        last.path = format!("{} (like {more} more fields)", last.path);
+    }
+    lost
+}
+
+/// The conflicts of an object's body: those that settlements have recorded, and all differences of bodies that are not settled yet.
+pub(crate) fn conflicts(store: &Store, object: &ObjectState) -> Vec<Conflict> {
+    let stored = Stored::of(store, object);
+    let Some(((winner, by), losers)) = stored.bodies.split_first() else { return Vec::new() };
+    // A body that is missing is reported as that.
+    let mut lost: Vec<Lost> = Body::lost(text(winner)).into_iter().flatten().collect();
+    for (loser, author) in losers {
+        let Ok((kept, _)) = Body::shown(text(winner)) else { break };
+        let found = match Body::read(text(loser)) {
+            Ok(loser) => {
+                lost.extend(loser.lost);
+                differences(&kept.into(), &loser.value)
+            }
+            Err(Missing) => vec![Overlap { path: "spec".into(), kept: kept.get("spec").cloned(), lost: Some("?".into()) }],
+        };
+        lost.extend(found.iter().map(|overlap| Lost::of(overlap, by, author, " (not merged yet)")));
+    }
+    let conflict = |Lost { path, kept: (kept, winner), lost: (lost, loser) }| Conflict {
+        path: path.into(),
+        kept: winner.setting(kept),
+        lost: vec![loser.setting(lost)],
+    };
+    bounded(lost).into_iter().map(conflict).collect()
+}
