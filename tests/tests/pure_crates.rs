@@ -16,7 +16,8 @@ fn the_simulator_holds_no_io() -> Outcome<()> {
 #[test]
 fn the_pure_crates_hold_no_io() -> Outcome<()> {
     // The other pure crates are in the tree of the core.
-    let roots = ["skein-admission", "skein-compose", "skein-core", "skein-kube", "skein-notify", "skein-web"];
+    let roots =
+        ["skein-admission", "skein-compose", "skein-core", "skein-custom", "skein-kube", "skein-notify", "skein-web"];
     roots.into_iter().try_for_each(no_io_in)
 }
 

@@ -171,7 +171,7 @@ pub fn on<'a>(
     }
 }
 
-fn verb_of(method: &Method) -> &'static str {
+pub(crate) fn verb_of(method: &Method) -> &'static str {
     match *method {
         Method::GET | Method::HEAD => "get",
         Method::POST => "create",

@@ -17,6 +17,7 @@ use skein_admission::{Binding, CallError, Policy, Request, Verdict};
 use skein_crdt_state::Kind;
 use skein_kube::resource::{self, NAMESPACES};
 use skein_kube::status::Status;
+use skein_model::custom::DEFINITION_KIND;
 
 use self::configured::Hook;
 use super::answer::{Answer, add_warnings, failure};
@@ -30,8 +31,6 @@ use super::write::random_bytes;
 pub const OWN_REQUEST_HEADER: &str = "skein-own-request";
 /// The most warnings that are kept for one request.
 const WARNINGS_LIMIT: usize = 64;
-/// The kind that definitions of custom kinds are stored under.
-const DEFINITION_KIND: &str = "customresourcedefinitions.apiextensions.k8s.io";
 
 tokio::task_local! {
     /// The warnings of the request that this task serves. They go with a refusal too, which has no room for them.

@@ -50,12 +50,22 @@ impl From<Stopped> for Status {
 /// Converts a rejected write to a Kubernetes Status.
 #[must_use]
 pub fn refused(resource: &Resource, name: &str, error: &WriteError) -> Status {
-    let message = error.to_string();
     match error {
         WriteError::AlreadyExists(_) => Status::already_exists(resource, name),
         WriteError::NotFound(_) => Status::not_found(resource, name),
         WriteError::Conflict(_) => Status::conflict(resource, name),
-        WriteError::NoSuchMember(_) | WriteError::OwnerGone(_) => Status::new(404, "NotFound", message),
+        other => refused_otherwise(other),
+    }
+}
+
+/// The same in the node's own words, which name no resource.
+pub(crate) fn refused_otherwise(error: &WriteError) -> Status {
+    let message = error.to_string();
+    match error {
+        WriteError::AlreadyExists(_) | WriteError::Conflict(_) => Status::new(409, "Conflict", message),
+        WriteError::NotFound(_) | WriteError::NoSuchMember(_) | WriteError::OwnerGone(_) => {
+            Status::new(404, "NotFound", message)
+        }
         WriteError::Refused(_) => Status::new(422, "Invalid", message),
         WriteError::Disk(_) => Status::new(507, "InternalError", message),
         WriteError::Busy => too_many(message, 1),

@@ -51,7 +51,7 @@ pub async fn apply_read(
         let seen = step.current.as_ref().map(|current| current.heads.clone());
         match step.carry_out(shell, asked, target).await {
             Err(status) if matches!(status.reason, "Conflict" | "AlreadyExists") && race < RACES_LIMIT => {
-                write::until_shown_again(shell, target, seen.as_deref()).await?;
+                write::until_shown_again(shell, &target.object, seen.as_deref()).await?;
             }
             other => return other,
         }

@@ -16,6 +16,7 @@ use serde_json::Value;
 use skein_crdt_state::{Edit, Kind, ObjectKey};
 use skein_gossip::NodeId;
 pub use skein_kube::apply::Authored;
+use skein_model::custom::Stored;
 pub use skein_model::network::address::Refusal;
 use skein_model::network::endpoints::NameIn;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
@@ -181,6 +182,9 @@ pub struct LogRequest {
 /// An object with its stored fields and their authors.
 pub type Known = (Arc<Rendered>, Authored);
 
+/// A custom object as it is shown, and as it is stored.
+pub type Custom = (Arc<Rendered>, Stored);
+
 /// A log's chunks, until the container exits or the reader disconnects.
 pub type LogStream = BoxStream<'static, std::io::Result<Bytes>>;
 
@@ -226,6 +230,22 @@ pub trait Backend: LogSource + UsageSource {
 
     /// One object with its stored fields and their authors; derived objects have none.
     fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>>;
+
+    /// One custom object. What is stored is ahead of what is shown while values are on their way or unsettled.
+    fn custom(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Custom>, Stopped>> {
+        drop(object);
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
+    /// The custom objects with concurrent bodies that this node coordinates.
+    fn unsettled(&self) -> BoxFuture<'_, Result<Vec<Stored>, Stopped>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
+    /// The names of the members that run an earlier release than this node.
+    fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
 
     /// All objects of a kind, in one namespace or in all, in the order of namespace and name.
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>>;

@@ -104,7 +104,7 @@ async fn ask_budget(
         }
         match note(shell, asked, &budget, pod).await {
             Err(failure) if failure.code == 409 && race < RACES_LIMIT => {
-                until_shown_again(shell, &target_of(&budget.value), Some(&budget.heads)).await?;
+                until_shown_again(shell, &target_of(&budget.value).object, Some(&budget.heads)).await?;
             }
             // It was deleted meanwhile.
             Err(failure) if failure.code == 404 => return Ok(()),

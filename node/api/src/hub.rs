@@ -21,6 +21,8 @@ pub use snapshot::{Packed, Snapshot};
 
 /// How many changes the log remembers; a client that was away for longer lists again.
 pub const LOG_LIMIT: usize = 4096;
+/// How many bytes of objects it remembers at most, so that large objects that are rewritten all day do not fill the memory.
+pub const LOG_BYTES_LIMIT: usize = 32 << 20;
 /// How many changes may wait for one watch; a client that reads no faster is cut off and lists again.
 pub const WATCH_QUEUE_LIMIT: usize = 1024;
 
@@ -45,6 +47,12 @@ pub struct Entry {
     pub old: Option<Snapshot>,
     /// After.
     pub new: Option<Snapshot>,
+}
+
+impl Entry {
+    fn packed_bytes(&self) -> usize {
+        [&self.old, &self.new].into_iter().flatten().map(Snapshot::packed_bytes).sum()
+    }
 }
 
 /// Where a watch begins.
@@ -85,6 +93,8 @@ pub struct Hub {
 struct Inner {
     tag: u16,
     log: VecDeque<Arc<Entry>>,
+    /// The length of the packed objects in `log`.
+    bytes: usize,
     /// The position of the next entry.
     next: u64,
     /// The cursor of the last entry: the version of a list.
@@ -120,6 +130,7 @@ impl Hub {
         let inner = Inner {
             tag,
             log: VecDeque::new(),
+            bytes: 0,
             next: 1,
             last_cursor: stamp,
             highest_stamp: stamp,
@@ -221,6 +232,7 @@ impl Hub {
         // Never reuse the previous tag.
         inner.tag = if tag == inner.tag { tag.wrapping_add(1) } else { tag };
         inner.log.clear();
+        inner.bytes = 0;
         inner.watchers.clear();
         let (cursor, position) = (inner.last_cursor, inner.next - 1);
         inner.places = BTreeMap::from([(cursor, (position, 1))]);
@@ -279,6 +291,9 @@ impl Inner {
         if let Some(index) = self.log.len().checked_sub(PARSED + 1) {
             self.pack(index);
         }
+        while self.bytes > LOG_BYTES_LIMIT && self.log.len() > PARSED {
+            self.forget_oldest();
+        }
     }
 
     fn pack(&mut self, index: usize) {
@@ -291,10 +306,12 @@ impl Inner {
         };
         let (old, new) = (entry.old.as_ref().map(pack_old), entry.new.as_ref().map(Snapshot::packed));
         self.log[index] = Arc::new(Entry { object: entry.object.clone(), old, new, ..*entry });
+        self.bytes += self.log[index].packed_bytes();
     }
 
     fn forget_oldest(&mut self) {
         let Some(oldest) = self.log.pop_front() else { return };
+        self.bytes -= oldest.packed_bytes();
         let stamp = stamp_of(oldest.version);
         let both = [Some(stamp), (oldest.cursor != stamp).then_some(oldest.cursor)];
         for stamp in both.into_iter().flatten() {
@@ -389,6 +406,16 @@ mod tests {
             assert_eq!(values, [stamp - 1, stamp].map(|it| rendered(it).value.clone()));
             assert_eq!(hub.heads_at(&entry.object, stamp).unwrap(), rendered(stamp).heads);
         }
+    }
+
+    #[test]
+    fn large_objects_shorten_the_log() {
+        let (hub, value) = (hub(), Arc::new(json!("x".repeat(LOG_BYTES_LIMIT / 8))));
+        for stamp in 101..130 {
+            let new = Some(Arc::new(Rendered { value: value.clone(), ..(*rendered(stamp)).clone() }));
+            hub.append(&[ProjectedChange { new, ..change("a", None, None) }]);
+        }
+        assert_eq!(hub.lock().log.len(), PARSED + 7);
     }
 
     #[test]

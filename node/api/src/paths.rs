@@ -1,11 +1,10 @@
 //! Parses URL paths into routes: a static document, an access review, a collection or one object.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skein_kube::discovery::{self, Document};
 use skein_kube::negotiate::{AcceptEntry, parse_accept};
-use skein_kube::openapi;
 use skein_kube::resource::{self, Resource, Subresource};
 use skein_kube::status::Status;
 
@@ -52,10 +51,7 @@ pub fn parse(path: &str, accept: &str) -> Result<Route, Status> {
     let parts = parts(path)?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let route = match parts.as_slice() {
-        ["openapi", "v2"] => Some(openapi_v2(&accept)),
-        ["apis", "apiextensions.k8s.io", version @ ("v1" | "v1beta1"), "customresourcedefinitions"] => {
-            Some(no_definitions(version))
-        }
+        ["apis", "apiextensions.k8s.io", "v1beta1", "customresourcedefinitions"] => Some(no_definitions()),
         ["api", "v1", rest @ ..] if !rest.is_empty() => in_version("", "v1", rest),
         ["apis", group, version, rest @ ..] if !rest.is_empty() => in_version(group, version, rest),
         parts => document(parts, &accept)
@@ -78,38 +74,20 @@ fn document(parts: &[&str], accept: &[AcceptEntry]) -> Option<Document> {
         [] => Some(plain(roots())),
         ["version"] => Some(plain(discovery::version(env!("CARGO_PKG_VERSION")))),
         ["api"] => Some(discovery::core(accept)),
-        ["apis"] => Some(discovery::groups(accept)),
-        ["api", "v1"] => discovery::resources("", "v1"),
-        ["apis", group] => discovery::group(group),
-        ["apis", group, version] => discovery::resources(group, version),
-        ["openapi", "v3"] => Some(plain(openapi::index())),
-        ["openapi", "v3", "api", version] => openapi::document("", version).map(plain),
-        ["openapi", "v3", "apis", group, version] => openapi::document(group, version).map(plain),
+        ["api", "v1"] => discovery::resources("", "v1", &[]),
         _ => None,
     }
 }
 
-/// There are no CustomResourceDefinitions. Older kubectl lists them before reporting an unknown kind.
-fn no_definitions(version: &str) -> Route {
+/// No definitions are served in this version. Older kubectl lists them before reporting an unknown kind.
+fn no_definitions() -> Route {
     let list = json!({
         "kind": "CustomResourceDefinitionList",
-        "apiVersion": format!("apiextensions.k8s.io/{version}"),
+        "apiVersion": "apiextensions.k8s.io/v1beta1",
         "metadata": {"resourceVersion": "1"},
         "items": [],
     });
     Route::Document("application/json".to_owned(), list.to_string().into_bytes())
-}
-
-/// The OpenAPI v2 document, built once: protobuf on request (older kubectl), otherwise JSON.
-fn openapi_v2(accept: &[AcceptEntry]) -> Route {
-    static PROTOBUF: OnceLock<Vec<u8>> = OnceLock::new();
-    static JSON: OnceLock<Vec<u8>> = OnceLock::new();
-    if accept.iter().any(|entry| entry.media_type.ends_with("+protobuf")) {
-        let text = PROTOBUF.get_or_init(openapi::v2_protobuf).clone();
-        return Route::Document(openapi::V2_CONTENT_TYPE.to_owned(), text);
-    }
-    let text = JSON.get_or_init(|| openapi::v2().to_string().into_bytes()).clone();
-    Route::Document("application/json".to_owned(), text)
 }
 
 /// The response for `/`.
@@ -213,15 +191,10 @@ mod tests {
     #[test]
     fn discovery_comes_in_the_form_that_a_client_names() {
         let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-        let Ok(Route::Document(content_type, _)) = parse("/apis", aggregated) else { panic!("no document") };
+        let Ok(Route::Document(content_type, _)) = parse("/api", aggregated) else { panic!("no document") };
         assert_eq!(content_type, aggregated);
-        let Ok(Route::Document(content_type, body)) = parse("/apis", "application/json") else { panic!("no document") };
+        let Ok(Route::Document(content_type, body)) = parse("/api", "application/json") else { panic!("no document") };
         assert_eq!(content_type, "application/json");
-        assert!(String::from_utf8(body).unwrap().contains("APIGroupList"));
-        let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-        for (accept, wanted) in [(protobuf, openapi::V2_CONTENT_TYPE), ("", "application/json")] {
-            let Ok(Route::Document(content_type, body)) = parse("/openapi/v2", accept) else { panic!("no document") };
-            assert!(content_type == wanted && !body.is_empty(), "{accept}: {content_type}");
-        }
+        assert!(String::from_utf8(body).unwrap().contains("APIVersions"));
     }
 }

@@ -31,7 +31,7 @@ use super::{access, read};
 const HTTP_PORT: u16 = 80;
 
 /// The parts of a proxy's path, as they are written.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 struct ProxyPath<'a> {
     resource: &'static Resource,
     namespace: &'a str,

@@ -8,7 +8,7 @@ use skein_kube::status::Status;
 use skein_model::objects::quota::{Charge, Quota};
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::backend::Rendered;
+use super::backend::{ApiRef, Rendered};
 use super::routes::Target;
 use super::shell::Shell;
 
@@ -41,19 +41,37 @@ pub(super) async fn admit<'s>(
         }
         Some(_) => return Ok(None),
     };
-    if !target.resource.namespaced || charge.is_empty() || covering(shell, target, &charge).await?.is_empty() {
+    take_turn(shell, &target.object, &charge, |why| Status::forbidden(target.resource, target.name(), why)).await
+}
+
+/// The same for a new custom object. `forbid` words the refusal.
+pub(super) async fn admit_custom<'s>(
+    shell: &'s Shell,
+    object: &ApiRef,
+    forbid: impl Fn(&str) -> Status,
+) -> Result<Option<MutexGuard<'s, ()>>, Status> {
+    take_turn(shell, object, &Charge::of(object.kind.as_str(), &Value::Null), forbid).await
+}
+
+async fn take_turn<'s>(
+    shell: &'s Shell,
+    object: &ApiRef,
+    charge: &Charge,
+    forbid: impl Fn(&str) -> Status,
+) -> Result<Option<MutexGuard<'s, ()>>, Status> {
+    if object.namespace.is_empty() || charge.is_empty() || covering(shell, object, charge).await?.is_empty() {
         return Ok(None);
     }
     let QuotaLocks { hasher, locks } = &shell.quota_turns;
-    let turn = locks[hasher.hash_one(&target.object.namespace) as usize % LOCKS].lock().await;
-    match covering(shell, target, &charge).await?.iter().find_map(|quota| quota.refusal(&charge)) {
-        Some(why) => Err(Status::forbidden(target.resource, target.name(), &why)),
+    let turn = locks[hasher.hash_one(&object.namespace) as usize % LOCKS].lock().await;
+    match covering(shell, object, charge).await?.iter().find_map(|quota| quota.refusal(charge)) {
+        Some(why) => Err(forbid(&why)),
         None => Ok(Some(turn)),
     }
 }
 
-async fn covering(shell: &Shell, target: &Target, charge: &Charge) -> Result<Vec<Quota>, Status> {
-    let quotas = shell.backend.list(RESOURCE_QUOTAS.kind(), Some(target.object.namespace.clone())).await?;
+async fn covering(shell: &Shell, object: &ApiRef, charge: &Charge) -> Result<Vec<Quota>, Status> {
+    let quotas = shell.backend.list(RESOURCE_QUOTAS.kind(), Some(object.namespace.clone())).await?;
     Ok(quotas.iter().map(|quota| Quota::shown(&quota.value)).filter(|quota| quota.covers(charge)).collect())
 }
 

@@ -10,12 +10,10 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use skein_kube::apply::owners;
 use skein_kube::convert;
-use skein_kube::field_selector::FieldSelector;
 use skein_kube::negotiate::{self, parse_accept};
 use skein_kube::resource::Resource;
-use skein_kube::selector::LabelSelector;
 use skein_kube::status::Status;
-use skein_kube::table::{self, IncludeObject};
+use skein_kube::table::IncludeObject;
 use skein_model::rendered::Managers;
 
 use super::answer::{Answer, Versioned, bytes_answer, json_answer, set_version};
@@ -23,8 +21,13 @@ use super::backend::{ApiRef, Authored, Rendered};
 use super::managers;
 use super::paging::Paging;
 use super::routes::{ApiRequest, Target};
-use super::shell::{Shell, now_ms};
+use super::shell::Shell;
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
+
+mod shown;
+
+use shown::Selector;
+pub(crate) use shown::Shown;
 
 /// The form in which a client wants objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,26 +35,6 @@ enum Form {
     Object,
     Metadata,
     Table(negotiate::TableVersion, IncludeObject),
-}
-
-/// The objects that a client asked for.
-struct Selector {
-    labels: LabelSelector,
-    fields: FieldSelector,
-}
-
-impl Selector {
-    fn of(asked: &ApiRequest<'_>) -> Result<Self, Status> {
-        let labels = LabelSelector::parse(asked.query.get("labelSelector").unwrap_or_default());
-        Ok(Selector {
-            labels: labels.map_err(|error| Status::bad_request(error.to_string()))?,
-            fields: asked.fields.clone().map_err(|error| Status::bad_request(error.to_string()))?,
-        })
-    }
-
-    fn selects(&self, object: &Value) -> bool {
-        self.labels.matches(&object["metadata"]["labels"]) && self.fields.matches(object)
-    }
 }
 
 /// One object, or 404.
@@ -95,9 +78,13 @@ pub async fn get(shell: &Shell, asked: &ApiRequest<'_>, target: &Target) -> Resu
         Form::Table(..) => object(shell, target).await?,
         Form::Object | Form::Metadata => Arc::new(managed(shell, target).await?.0),
     };
+    one(asked, &Shown::BuiltIn(target.resource), &object.value, shell.hub.version_of(object.stamp))
+}
+
+/// Answers with one object, in the form that the client asked for.
+pub(crate) fn one(asked: &ApiRequest<'_>, resource: &Shown, object: &Value, version: u64) -> Result<Answer, Status> {
     let mut bytes = Vec::new();
-    let version = shell.hub.version_of(object.stamp);
-    write_object(target.resource, form, &object.value, version, true, &mut bytes);
+    write_object(resource, form(asked)?, object, version, true, &mut bytes);
     bytes.push(b'\n');
     Ok(bytes_answer(StatusCode::OK, "application/json", bytes))
 }
@@ -139,14 +126,14 @@ pub fn accepts_object(asked: &ApiRequest<'_>) -> Result<(), Status> {
 ///
 /// # Errors
 /// When the selector, the form or the version cannot be had.
-pub async fn list(
+pub(crate) async fn list(
     shell: &Shell,
     asked: &ApiRequest<'_>,
-    resource: &Resource,
+    resource: Shown,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
     let form = form(asked)?;
-    let selector = Selector::of(asked)?;
+    let selector = Selector::of(asked, &resource)?;
     // Before the list is read: it holds at least what the log holds now.
     let version = shell.hub.version();
     let exact = asked.query.get("resourceVersionMatch") == Some("Exact");
@@ -157,11 +144,12 @@ pub async fn list(
         return Err(Status::expired("The resourceVersion for the provided list is too old."));
     }
     let paging = Paging::of(&asked.query)?;
-    let objects = selection(shell, resource, namespace, &selector).await?;
+    let objects = selection(shell, &resource, namespace, &selector).await?;
     let (objects, metadata) = paging.page(&objects, version);
+    let objects = if selector.needs_prepared() { objects.to_vec() } else { resource.prepared(shell, objects).await? };
     let mut bytes = match form {
-        Form::Table(kind, include) => rows(shell, resource, objects, (kind, include), metadata),
-        Form::Object | Form::Metadata => items(shell, resource, objects, form, &metadata),
+        Form::Table(kind, include) => rows(shell, &resource, &objects, (kind, include), metadata),
+        Form::Object | Form::Metadata => items(shell, &resource, &objects, form, &metadata),
     };
     bytes.push(b'\n');
     Ok(bytes_answer(StatusCode::OK, "application/json", bytes))
@@ -169,12 +157,12 @@ pub async fn list(
 
 async fn selection(
     shell: &Shell,
-    resource: &Resource,
+    resource: &Shown,
     namespace: Option<Arc<str>>,
     selector: &Selector,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
-    let names_namespace = namespace.is_some() || !resource.namespaced;
-    let mut objects = match selector.fields.name().filter(|_| names_namespace) {
+    let names_namespace = namespace.is_some() || !resource.is_namespaced();
+    let mut objects = match selector.name().filter(|_| names_namespace) {
         // Clients follow one object by listing it by name. Look it up directly instead of scanning.
         Some(name) => {
             let namespace = namespace.unwrap_or_default();
@@ -183,7 +171,11 @@ async fn selection(
         }
         None => shell.backend.list(resource.kind(), namespace).await?,
     };
-    objects.retain(|object| selector.selects(&object.value));
+    objects.retain(|object| selector.may_select(&object.value));
+    if selector.needs_prepared() {
+        objects = resource.prepared(shell, &objects).await?;
+        objects.retain(|object| selector.selects(&object.value));
+    }
     Ok(objects)
 }
 
@@ -191,28 +183,28 @@ async fn selection(
 ///
 /// # Errors
 /// When the selector cannot be read.
-pub async fn selected(
+pub(crate) async fn selected(
     shell: &Shell,
     asked: &ApiRequest<'_>,
-    resource: &Resource,
+    resource: Shown,
     namespace: Option<Arc<str>>,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
-    let selector = Selector::of(asked)?;
-    selection(shell, resource, namespace, &selector).await
+    let selector = Selector::of(asked, &resource)?;
+    selection(shell, &resource, namespace, &selector).await
 }
 
 /// Answers a watch.
 ///
 /// # Errors
 /// When the selector or the form cannot be had, or too many watches are open.
-pub async fn watch(
+pub(crate) async fn watch(
     shell: &Arc<Shell>,
     asked: &ApiRequest<'_>,
-    resource: &'static Resource,
+    resource: Shown,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
     let form = form(asked)?;
-    let selector = Selector::of(asked)?;
+    let selector = Selector::of(asked, &resource)?;
     let wants_initial = asked.query.get("sendInitialEvents").filter(|text| !text.is_empty());
     let sends_initial = wants_initial.is_some() && asked.query.flag("sendInitialEvents")?;
     let begin = match resource_version(asked)? {
@@ -222,12 +214,14 @@ pub async fn watch(
         None => Begin::Present,
     };
     let bookmarks = asked.query.flag("allowWatchBookmarks")?;
+    let [api_version, kind, _] = resource.names();
     let request = WatchRequest {
+        shown: resource.clone(),
         kind: resource.kind(),
         namespace,
         type_meta: match form {
             Form::Metadata => ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadata".to_owned()),
-            Form::Object | Form::Table(..) => (resource.api_version(), resource.kind_name.to_owned()),
+            Form::Object | Form::Table(..) => (api_version, kind),
         },
         selects: selects(selector),
         shape: shape(resource, form),
@@ -245,9 +239,9 @@ fn selects(selector: Selector) -> Selects {
     Box::new(move |object| selector.selects(object))
 }
 
-fn shape(resource: &'static Resource, form: Form) -> Shape {
+fn shape(resource: Shown, form: Form) -> Shape {
     Box::new(move |object, managers, version, first, bytes| {
-        write_object(resource, form, &listed(form, object, managers), version, first, bytes);
+        write_object(&resource, form, &listed(form, object, managers), version, first, bytes);
     })
 }
 
@@ -278,17 +272,17 @@ fn resource_version(asked: &ApiRequest<'_>) -> Result<Option<u64>, Status> {
 }
 
 /// Writes one object in a form.
-fn write_object(resource: &Resource, form: Form, object: &Value, version: u64, columns: bool, bytes: &mut Vec<u8>) {
+fn write_object(resource: &Shown, form: Form, object: &Value, version: u64, columns: bool, bytes: &mut Vec<u8>) {
     // Writing into memory does not fail.
     let _ = match form {
         Form::Object => {
-            let converted = convert::from_stored(resource, object);
+            let converted = resource.converted(object);
             let value = converted.as_ref().unwrap_or(object);
             serde_json::to_writer(bytes, &Versioned { value, version })
         }
         Form::Metadata => serde_json::to_writer(bytes, &Versioned { value: &partial(object), version }),
         Form::Table(kind, include) => {
-            let mut table = table::render(resource, &[object], include, columns, kind, now_ms());
+            let mut table = resource.table(&[object], include, columns, kind);
             table["metadata"] = json!({"resourceVersion": version.to_string()});
             set_row_versions(&mut table, std::iter::once(version));
             serde_json::to_writer(bytes, &table)
@@ -298,13 +292,13 @@ fn write_object(resource: &Resource, form: Form, object: &Value, version: u64, c
 
 fn rows(
     shell: &Shell,
-    resource: &Resource,
+    resource: &Shown,
     objects: &[Arc<Rendered>],
     (kind, include): (negotiate::TableVersion, IncludeObject),
     metadata: Value,
 ) -> Vec<u8> {
     let values: Vec<&Value> = objects.iter().map(|object| &*object.value).collect();
-    let mut table = table::render(resource, &values, include, true, kind, now_ms());
+    let mut table = resource.table(&values, include, true, kind);
     table["metadata"] = metadata;
     set_row_versions(&mut table, objects.iter().map(|object| shell.hub.version_of(object.stamp)));
     serde_json::to_vec(&table).unwrap_or_default()
@@ -318,15 +312,14 @@ fn set_row_versions(table: &mut Value, rows: impl Iterator<Item = u64>) {
 }
 
 /// A list, written object by object: a copy of ten thousand pods would cost more than reading them.
-fn items(shell: &Shell, resource: &Resource, objects: &[Arc<Rendered>], form: Form, metadata: &Value) -> Vec<u8> {
-    let (kind, api_version) = match form {
-        Form::Metadata => ("PartialObjectMetadata".to_owned(), "meta.k8s.io/v1".to_owned()),
-        _ => (resource.kind_name.to_owned(), resource.api_version()),
+fn items(shell: &Shell, resource: &Shown, objects: &[Arc<Rendered>], form: Form, metadata: &Value) -> Vec<u8> {
+    let [api_version, _, kind] = match form {
+        Form::Metadata => ["meta.k8s.io/v1", "", "PartialObjectMetadataList"].map(str::to_owned),
+        _ => resource.names(),
     };
     let mut bytes = Vec::new();
     // Writing into memory does not fail.
-    let _ =
-        write!(bytes, "{{\"kind\":\"{kind}List\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":[");
+    let _ = write!(bytes, "{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":[");
     for (i, object) in objects.iter().enumerate() {
         if i > 0 {
             bytes.push(b',');

@@ -67,7 +67,7 @@ pub async fn collection(
         return Err(Status::method_not_allowed(asked.call.method.as_str()));
     }
     let options = options(asked)?;
-    let selected = read::selected(shell, asked, resource, namespace).await?;
+    let selected = read::selected(shell, asked, read::Shown::BuiltIn(resource), namespace).await?;
     for object in selected.into_iter().filter(|object| !is_derived(resource, object)) {
         let text = |field: &str| object.value["metadata"][field].as_str().unwrap_or_default().into();
         let (namespace, name) = (text("namespace"), text("name"));
@@ -158,7 +158,7 @@ pub(super) async fn remove(
 
 /// Whether there may be objects of kinds that are not searched here. The leader finds those, so a deletion has to wait for it.
 pub(super) async fn has_custom_kinds(shell: &Shell) -> Result<bool, Status> {
-    let definitions = Kind::new("customresourcedefinitions.apiextensions.k8s.io");
+    let definitions = Kind::new(skein_model::custom::DEFINITION_KIND);
     Ok(!shell.backend.list(definitions, None).await?.is_empty())
 }
 

@@ -14,8 +14,9 @@ use super::answer::{Answer, bytes_answer, json_answer};
 use super::backend::ApiRef;
 use super::paths::{self, Route};
 use super::query::Query;
+use super::read::Shown;
 use super::shell::{Call, Shell};
-use super::{access, ephemeral, evict, logs, read, remove, scale, status, streams, usage, write};
+use super::{access, custom, documents, ephemeral, evict, logs, read, remove, scale, status, streams, usage, write};
 
 /// A request whose path and query have been read.
 pub struct ApiRequest<'a> {
@@ -72,6 +73,15 @@ pub async fn serve(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
     }
     let query = Query::parse(call.uri.query())?;
     let accept = call.header(header::ACCEPT.as_str()).unwrap_or_default();
+    let parts = paths::parts(call.path())?;
+    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    if documents::is_its(&parts) {
+        access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
+        return if reads(&call) { documents::serve(shell, &parts, accept).await } else { Err(not_allowed(&call)) };
+    }
+    if let Some(answer) = custom::serve(shell, &call, &parts).await? {
+        return Ok(answer);
+    }
     let route = paths::parse(call.path(), accept)?;
     let fields = match route {
         Route::Collection { resource, .. } => {
@@ -125,8 +135,10 @@ async fn collection(
     match asked.call.method {
         _ if reads(asked.call) && MEASURED.contains(&resource) => usage::list(shell, asked, resource, namespace).await,
         _ if MEASURED.contains(&resource) => Err(not_allowed(asked.call)),
-        _ if reads(asked.call) && asked.query.flag("watch")? => read::watch(shell, asked, resource, namespace).await,
-        _ if reads(asked.call) => read::list(shell, asked, resource, namespace).await,
+        _ if reads(asked.call) && asked.query.flag("watch")? => {
+            read::watch(shell, asked, Shown::BuiltIn(resource), namespace).await
+        }
+        _ if reads(asked.call) => read::list(shell, asked, Shown::BuiltIn(resource), namespace).await,
         Method::POST => read::in_asked_form(asked, write::create(shell, asked, resource, namespace).await?).await,
         Method::DELETE => remove::collection(shell, asked, resource, namespace).await,
         _ => Err(not_allowed(asked.call)),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method, Request, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -35,6 +35,7 @@ use super::audit::entry::HUNG_UP;
 use super::audit::{Audit, Entry};
 use super::backend::Backend;
 use super::connection_limits::ConnectionPermit;
+use super::custom::catalog::{self, Definitions, Previous};
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
 use super::proxy::aggregated::Discovered;
@@ -107,6 +108,8 @@ pub struct Shell {
     pub(super) quota_turns: QuotaLocks,
     pub(super) extensions: Cache<Configured>,
     pub(super) discovered: Discovered,
+    pub(super) definitions: Cache<Definitions>,
+    pub(super) previous_definitions: Previous,
     started: Instant,
 }
 
@@ -138,6 +141,20 @@ pub struct Call {
 }
 
 impl Call {
+    /// A write that the daemon makes as `user`, and that passes admission like a client's.
+    pub(crate) fn of_daemon(user: &str, manager: &'static str) -> Self {
+        Call {
+            method: Method::PUT,
+            uri: Uri::default(),
+            headers: HeaderMap::from_iter([(header::USER_AGENT, HeaderValue::from_static(manager))]),
+            body: Bytes::new(),
+            origin: Origin::Socket,
+            caller: Caller::of(User { name: user.to_owned(), ..User::default() }),
+            credential: Arc::new(Credential::Socket),
+            upgrade: None,
+        }
+    }
+
     /// A header, if it is there once and is text.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -189,7 +206,10 @@ impl Shell {
         let hub = Hub::new(random_tag(), stamp, metrics.clone());
         let known = Cache::new(backend.changes());
         let extensions = Cache::watching(backend.changes(), configured::matters);
+        let definitions = Cache::watching(backend.changes(), catalog::matters);
         Shell {
+            definitions,
+            previous_definitions: Previous::default(),
             backend,
             hub,
             is_guarded: AtomicBool::new(false),
@@ -328,7 +348,7 @@ impl Shell {
             return Err(Status::unavailable(LOST_STATE, 5));
         }
         let is_large = call.body.len() > LARGE_BODY_BYTES;
-        let mut work = std::pin::pin!(admit::with_warnings(async move {
+        let mut work = Box::pin(admit::with_warnings(async move {
             if let Some(answer) = proxy::serve(self, &call).await? {
                 return Ok(answer);
             }

@@ -42,7 +42,7 @@ pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
         let old = Versioned { value: &current.value, version: shell.hub.version_of(current.stamp) }.to_value();
         let mut written = written(asked, target, &old)?;
         let version = written.resource_version.as_deref();
-        if race == 1 && wait_to_see(shell, target, &current, version).await? {
+        if race == 1 && wait_to_see(shell, &target.object, &current, version).await? {
             continue;
         }
         let named = lock(shell, target, &current, version)?;
@@ -59,7 +59,7 @@ pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
         let if_heads = if written.depends_on_old { Some(current.heads.clone()) } else { named };
         match keep(shell, asked, target, (&current, &authored), written, if_heads).await {
             Err(status) if status.reason == "Conflict" && retries => {
-                until_shown_again(shell, target, Some(&current.heads)).await?;
+                until_shown_again(shell, &target.object, Some(&current.heads)).await?;
             }
             other => return other,
         }

@@ -38,7 +38,7 @@ pub async fn list(
 ) -> Result<Answer, Status> {
     plain(asked)?;
     let of = measured(resource);
-    let objects = read::selected(shell, asked, of, namespace).await?;
+    let objects = read::selected(shell, asked, read::Shown::BuiltIn(of), namespace).await?;
     let items = metrics(shell, of, &objects).await?;
     Ok(json_answer(StatusCode::OK, &usage::list(resource, &items)))
 }

@@ -19,7 +19,9 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::answer::{Answer, set_content_type, too_many};
 use super::backend::Rendered;
+use super::custom::is_missing;
 use super::hub::{Entry, Refused, Snapshot, Start, Subscription};
+use super::read::Shown;
 use super::shell::{Call, Shell};
 use super::user_quotas::Full;
 use crate::metrics::Metrics;
@@ -48,6 +50,8 @@ pub type Shape = Box<dyn Fn(&Value, &Managers, u64, bool, &mut Vec<u8>) + Send +
 
 /// A watch request.
 pub struct WatchRequest {
+    /// The resource.
+    pub(crate) shown: Shown,
     /// The kind.
     pub kind: Kind,
     /// One namespace, or all.
@@ -105,9 +109,15 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
     let mut initial = VecDeque::new();
     if request.begin == Begin::Present {
         let all = shell.backend.list(request.kind.clone(), request.namespace.clone()).await?;
+        let all = request.shown.prepared(shell, &all).await?;
         initial = all.into_iter().filter(|object| (request.selects)(&object.value)).collect();
     }
-    let ends = call.until_revoked(shell, share);
+    let mut ends = call.until_revoked(shell, share);
+    if let Shown::Custom(view) = &request.shown
+        && let Some(changed) = view.changed()
+    {
+        ends = changed.run_until_cancelled_owned(ends).map(drop).boxed();
+    }
     let watch = Watch::new(shell.clone(), request, subscription, initial, ends);
     Ok(stream_answer(Body::from_stream(stream::unfold(watch, Watch::next))))
 }
@@ -131,6 +141,8 @@ struct Watch {
     request: WatchRequest,
     subscription: Subscription,
     initial: VecDeque<Arc<Rendered>>,
+    /// The changes that go into the next piece.
+    batch: Vec<Arc<Entry>>,
     mark: Option<bool>,
     ends_at: Instant,
     /// Resolves when the server must end the watch.
@@ -172,8 +184,8 @@ impl Watch {
         let open = OpenWatch(shell.metrics.clone());
         let ends_at = Instant::now() + request.timeout.map_or_else(jittered_timeout, |timeout| timeout.min(LONGEST));
         let mark = request.mark;
-        let (first, over) = (true, false);
-        Watch { shell, request, subscription, initial, mark, ends_at, ends, bookmark, first, over, _open: open }
+        let (first, over, batch) = (true, false, Vec::new());
+        Watch { shell, request, subscription, initial, batch, mark, ends_at, ends, bookmark, first, over, _open: open }
     }
 
     /// The next piece of the stream, or its end.
@@ -187,8 +199,9 @@ impl Watch {
             if !self.ready_piece(&mut piece) {
                 match self.wait().await {
                     Woken::Entry(entry) => {
-                        self.write_entry(&entry, &mut piece);
-                        self.drain(&mut piece);
+                        self.batch.push(entry);
+                        let queued = std::iter::from_fn(|| self.subscription.queue.try_recv().ok());
+                        self.batch.extend(queued.take(BATCH_LIMIT - 1));
                     }
                     Woken::Bookmark => self.write_bookmark_if_drained(&mut piece),
                     Woken::TimeOver => self.over = true,
@@ -200,6 +213,10 @@ impl Watch {
                         }
                     }
                 }
+            }
+            if let Err(status) = self.write_batch(&mut piece).await {
+                self.over = true;
+                piece.extend(error_event(&status));
             }
             if !piece.is_empty() {
                 return Some((Ok(Bytes::from(piece)), self));
@@ -225,7 +242,7 @@ impl Watch {
         }
         for _ in 0..BATCH_LIMIT {
             let Some(entry) = self.subscription.backlog.pop_front() else { break };
-            self.write_entry(&entry, piece);
+            self.batch.push(entry);
         }
         true
     }
@@ -239,27 +256,35 @@ impl Watch {
         }
     }
 
-    fn drain(&mut self, piece: &mut Vec<u8>) {
-        for _ in 1..BATCH_LIMIT {
-            let Ok(entry) = self.subscription.queue.try_recv() else { break };
-            self.write_entry(&entry, piece);
+    /// Writes the events of the batch.
+    async fn write_batch(&mut self, piece: &mut Vec<u8>) -> Result<(), Status> {
+        let mut changes = Vec::with_capacity(self.batch.len());
+        for entry in std::mem::take(&mut self.batch) {
+            let [old, new] = [&entry.old, &entry.new].map(|object| object.as_ref().map(Snapshot::value));
+            // The client keeps the version that it has, until the content has arrived.
+            if !new.as_deref().is_some_and(is_missing) {
+                changes.push((entry, [old, new]));
+            }
         }
-    }
-
-    fn write_entry(&mut self, entry: &Entry, piece: &mut Vec<u8>) {
-        let selected = |object: &Option<Snapshot>| {
-            let object = object.as_ref()?;
-            let value = object.value();
-            (self.request.selects)(&value).then(|| (value, object.managers().clone()))
-        };
-        let (event, (object, managers)) = match (selected(&entry.old), selected(&entry.new)) {
-            (None, Some(new)) => ("ADDED", new),
-            (Some(_), Some(new)) => ("MODIFIED", new),
-            // Deleted or no longer selected: send DELETED at that position.
-            (Some(old), None) => ("DELETED", old),
-            (None, None) => return,
-        };
-        self.write_event(event, &object, &managers, entry.version, piece);
+        if let Shown::Custom(view) = &self.request.shown {
+            let mut values: Vec<Value> =
+                changes.iter().flat_map(|(_, both)| both).flatten().map(|it| (**it).clone()).collect();
+            view.show_all(&self.shell, &mut values).await?;
+            let places = changes.iter_mut().flat_map(|(_, both)| both).flatten();
+            places.zip(values).for_each(|(place, value)| *place = Arc::new(value));
+        }
+        for (entry, both) in changes {
+            let (event, object, snapshot) = match both.map(|it| it.filter(|object| (self.request.selects)(object))) {
+                [None, Some(new)] => ("ADDED", new, &entry.new),
+                [Some(_), Some(new)] => ("MODIFIED", new, &entry.new),
+                // Deleted or no longer selected: send DELETED at that position.
+                [Some(old), None] => ("DELETED", old, &entry.old),
+                [None, None] => continue,
+            };
+            let Some(snapshot) = snapshot else { continue };
+            self.write_event(event, &object, snapshot.managers(), entry.version, piece);
+        }
+        Ok(())
     }
 
     fn write_event(&mut self, event: &str, object: &Value, managers: &Managers, version: u64, piece: &mut Vec<u8>) {
@@ -275,7 +300,7 @@ impl Watch {
     fn write_bookmark_if_drained(&mut self, piece: &mut Vec<u8>) {
         let version = self.shell.hub.version();
         match self.subscription.queue.try_recv() {
-            Ok(entry) => self.write_entry(&entry, piece),
+            Ok(entry) => self.batch.push(entry),
             Err(TryRecvError::Empty) => self.write_bookmark(version, false, piece),
             // The next wait finds out.
             Err(TryRecvError::Disconnected) => {}

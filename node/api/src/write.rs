@@ -11,14 +11,15 @@ mod submit;
 mod update;
 mod version;
 
+pub(super) use create::{NAMES_LIMIT, namespace, random_letters};
 pub use create::{create, create_prepared, owner};
 pub use modify::{patch, replace};
 pub use submit::{DURABILITY_HEADER, REQUEST_ID_HEADER, send};
-pub(super) use submit::{edits, random_bytes, send_as};
+pub(super) use submit::{edits, manager, random_bytes, send_as, submit};
 pub(super) use update::dry_update;
 pub use update::{After, update};
 pub use version::lock;
-pub(super) use version::{until_shown_again, wait_to_see};
+pub(super) use version::{is_current, until_shown_again, wait_to_see};
 
 /// Retry limit for a conditional patch that loses a race.
 pub(super) const RACES_LIMIT: usize = 5;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_crdt_state::{Kind, ObjectKey, Store, StoreChange, WriteId};
 use skein_gossip::NodeId;
+use skein_model::custom::{is_custom, is_unsettled};
 use skein_model::network::endpoints::NameIn;
 use skein_model::objects::quota::Quota;
 use skein_model::rendered::{self, ApiRef, Managers, ProjectedChange, Rendered};
@@ -19,6 +20,7 @@ mod autoscaling;
 mod budgets;
 mod conflict;
 mod copies;
+mod custom;
 mod endpoints;
 mod event;
 mod facts;
@@ -79,8 +81,10 @@ pub struct Projection {
     facts: Facts,
     due: BTreeSet<(u64, Unit)>,
     due_of: BTreeMap<Unit, u64>,
-    /// Objects with missing external values, and the deadline for each.
+    /// Objects with missing external values or concurrent bodies, and the deadline for each.
     incomplete: BTreeMap<ObjectKey, u64>,
+    /// Those with concurrent bodies.
+    unsettled: BTreeSet<ObjectKey>,
     /// The built-in objects of every cluster.
     built_in: Vec<Value>,
     /// The pod network's inputs, if the cluster has one.
@@ -163,6 +167,11 @@ impl Projection {
         self.shown.get(pod)?.first()?.at.as_ref()
     }
 
+    /// The custom objects that have concurrent bodies.
+    pub fn unsettled(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.unsettled.iter()
+    }
+
     /// How many objects there are.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -234,9 +243,16 @@ impl Projection {
     }
 
     /// Clients see the previous version until all external values have arrived, which counts as a change. If no reachable peer has them,
-    /// the object is shown incomplete, with an annotation.
+    /// the object is shown incomplete, with an annotation. They likewise see it until concurrent bodies are settled, so that no operator acts
+    /// on a brief rollback.
     fn waits_for_external_values(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> bool {
-        if sources.store.object(key).is_none_or(|object| sources.store.is_complete(object)) {
+        let object = sources.store.object(key);
+        if object.is_some_and(|object| is_unsettled(object) && sources.store.is_live(key)) {
+            self.unsettled.insert(key.clone());
+        } else {
+            self.unsettled.remove(key);
+        }
+        if !self.unsettled.contains(key) && object.is_none_or(|object| sources.store.is_complete(object)) {
             self.incomplete.remove(key);
             return false;
         }
@@ -312,7 +328,12 @@ impl Projection {
         for (object, old) in before {
             if let (Some(old), Some(offer)) = (&old, self.shown.get_mut(&object).and_then(|offers| offers.first_mut()))
             {
-                if old.value != offer.rendered.value && old.stamp == offer.rendered.stamp {
+                // Some operators compare versions as numbers. Two writes in one millisecond or a merge must not lower one.
+                let must_rise = is_custom(&object.kind) && old.stamp >= offer.rendered.stamp;
+                if must_rise {
+                    let stamp = old.stamp + u64::from(old.value != offer.rendered.value);
+                    offer.rendered = Arc::new(Rendered { stamp, ..(*offer.rendered).clone() });
+                } else if old.value != offer.rendered.value && old.stamp == offer.rendered.stamp {
                     let stamp = rendered::another(old.stamp);
                     offer.rendered = Arc::new(Rendered { stamp, ..(*offer.rendered).clone() });
                 } else if old.value == offer.rendered.value && old.stamp >> 6 == offer.rendered.stamp >> 6 {

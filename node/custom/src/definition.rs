@@ -224,9 +224,12 @@ fn deprecation(version: &Value, spec: &Value, kind: &str) -> String {
     }
 }
 
+/// A version's stability, and its two numbers.
+type Rank = (u8, u64, u64);
+
 /// Sorts versions as Kubernetes prefers them: stable, beta, alpha, each with the highest number first, then other names.
-pub(crate) fn priority(version: &str) -> (Reverse<Option<(u8, u64, u64)>>, String) {
-    let numbers = || -> Option<(u8, u64, u64)> {
+pub(crate) fn priority(version: &str) -> (Reverse<Option<Rank>>, String) {
+    let numbers = || -> Option<Rank> {
         let rest = version.strip_prefix('v')?;
         for (stability, word) in [(1, "beta"), (0, "alpha")] {
             if let Some((major, minor)) = rest.split_once(word) {

@@ -6,6 +6,7 @@ use skein_crdt_state::path::{self, Step};
 use skein_crdt_state::{Hlc, LeafPath, Message, ObjectState, Scalar, Store, WriteId};
 use skein_gossip::NodeId;
 
+use crate::custom;
 use crate::slot::SLOT_KIND;
 
 /// The most conflicts reported per object.
@@ -95,7 +96,8 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
             let message = object.changes().get(&write).map_or("", |change| change.message.as_str());
             let Message { manager, user, .. } = Message::parse(message);
             let plain = Some(value.clone()).filter(|_| kind != SECRET && !matches!(value, Scalar::Blob(_)));
-            let value = if kind == SECRET { "a value that is not shown".to_owned() } else { display_value(value) };
+            let value =
+                if kind == SECRET { "a value that is not shown".to_owned() } else { excerpt(format!("{value:?}")) };
             Setting { value, plain, user: user.to_owned(), manager: manager.to_owned(), node, stamp, write }
         };
         let kept = setting(&leaf.value, leaf.stamp, leaf.author, leaf.write);
@@ -116,7 +118,8 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
         let is_hidden = lost.is_empty() || is_of_system;
         (!is_hidden).then(|| Conflict { path: path.clone(), kept, lost })
     });
-    found.take(MAX_CONFLICTS).collect()
+    let of_body = custom::is_custom(object.key().kind()).then(|| custom::conflicts(store, object));
+    of_body.into_iter().flatten().chain(found).take(MAX_CONFLICTS).collect()
 }
 
 /// Whether a leaf below this path has an unresolved conflict.
@@ -137,8 +140,8 @@ fn is_meant(leaf: &str) -> bool {
     }
 }
 
-fn display_value(value: &Scalar) -> String {
-    let text = format!("{value:?}");
+/// The beginning of a value's text.
+pub(crate) fn excerpt(text: String) -> String {
     if text.chars().count() <= MAX_VALUE_CHARS {
         return text;
     }

@@ -36,6 +36,8 @@ pub const DEFINITION_KIND: &str = "customresourcedefinitions.apiextensions.k8s.i
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 /// The field of a rendered object's metadata with its status's `apiVersion`, if that is not its body's. Clients never see it.
 pub const STATUS_VERSION: &str = "statusVersion";
+/// The field that marks the metadata of a stand-in for an object whose content is [`Missing`]. Clients never see it.
+pub const MISSING: &str = "missing";
 /// The deepest nesting of an object. With what is stored around it, it stays within what `serde_json` reads.
 pub const MAX_DEPTH: usize = 100;
 
@@ -65,15 +67,16 @@ pub fn is_unsettled(object: &ObjectState) -> bool {
     object.leaf(BODY).is_some_and(|leaf| !leaf.others.is_empty())
 }
 
-/// Each defined kind as owner references name it, and the kind under which it is stored. Of two definitions of one kind, the older counts.
+/// The kind under which a defined kind, such as `Widget.example.com`, is stored. Of two definitions of one kind, the older counts.
 #[must_use]
-pub fn defined_kinds(store: &Store) -> BTreeMap<Kind, Kind> {
-    let mut definitions: Vec<_> = store.live(&Kind::new(DEFINITION_KIND)).collect();
-    definitions.sort_by_key(|definition| std::cmp::Reverse(definition.born()));
-    let defined = definitions.into_iter().filter_map(|definition| {
-        Some((Kind::new(definition.get(DEFINED_KIND)?.as_str()?), Kind::new(definition.key().name())))
-    });
-    defined.chain([(Kind::new(DEFINITION_KIND_SHOWN), Kind::new(DEFINITION_KIND))]).collect()
+pub fn stored_kind(store: &Store, shown: &Kind) -> Option<Kind> {
+    let definitions = Kind::new(DEFINITION_KIND);
+    if shown.as_str() == DEFINITION_KIND_SHOWN {
+        return Some(definitions);
+    }
+    let its =
+        store.live(&definitions).filter(|it| it.get(DEFINED_KIND).and_then(Scalar::as_str) == Some(shown.as_str()));
+    its.min_by_key(|definition| definition.born()).map(|definition| Kind::new(definition.key().name()))
 }
 
 /// A stored kind as events name it: `Widget.example.com` for `widgets.example.com`, if that is defined.
@@ -81,6 +84,8 @@ pub fn defined_kinds(store: &Store) -> BTreeMap<Kind, Kind> {
 pub fn shown_kind(store: &Store, kind: &Kind) -> String {
     if kind.as_str() == DEFINITION_KIND {
         return DEFINITION_KIND_SHOWN.to_owned();
+    } else if !is_custom(kind) {
+        return kind.to_string();
     }
     let name = skein_crdt_state::NameKey::root(&Kind::new(DEFINITION_KIND), kind.as_str());
     let definition = store.current_incarnation(&name).and_then(|key| store.object(&key));
@@ -207,6 +212,11 @@ impl Stored {
         metadata
     }
 
+    /// The edits that leave it with these finalizers.
+    pub fn set_finalizers<'a>(&self, wanted: impl Iterator<Item = &'a str>) -> Vec<Edit> {
+        finalizers::edits(self.leaves.iter(), wanted)
+    }
+
     /// The object with its winning body, without the metadata that follows from its key.
     ///
     /// # Errors
@@ -247,13 +257,14 @@ impl Stored {
         }
         let mut edits = layout::changes(&self.flat(write.old)?, &self.flat(write.stored)?);
         let wanted = write.stored["metadata"]["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        edits.extend(finalizers::edits(self.leaves.iter(), wanted));
+        edits.extend(self.set_finalizers(wanted));
         let moves_status = self.edit_body(write, &mut edits)?;
         let version = &write.stored["apiVersion"];
         let is_outdated = self.parsed::<StoredStatus>(STATUS)?.is_some_and(|stored| stored.api_version != *version);
         if !write.has_status || moves_status || is_outdated || write.old.get("status") != write.new.get("status") {
             let status = write.stored.get("status").filter(|_| write.has_status);
-            let status = status.map(|status| json!(StoredStatus { api_version: version.clone(), status: status.clone() }));
+            let status =
+                status.map(|status| json!(StoredStatus { api_version: version.clone(), status: status.clone() }));
             edits.extend(self.set(STATUS, status)?);
         }
         let owners = write.stored["metadata"]["managedFields"].as_array().into_iter().flatten();

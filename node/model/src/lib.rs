@@ -7,6 +7,7 @@
 pub mod cause;
 pub mod conflicts;
 pub mod copies;
+pub mod custom;
 pub mod devices;
 pub mod ephemeral;
 pub mod lease;

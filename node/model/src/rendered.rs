@@ -85,6 +85,12 @@ impl std::fmt::Debug for Managers {
 }
 
 impl Rendered {
+    /// When its stored object was created, in milliseconds since the Unix epoch.
+    #[must_use]
+    pub fn created_ms(&self) -> Option<u64> {
+        self.managers.stored.as_ref().map(|stored| stored.born().millis())
+    }
+
     /// When it was changed last, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn changed_ms(&self) -> u64 {

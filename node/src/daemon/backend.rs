@@ -21,6 +21,7 @@ use skein_api::streams::node_side::SessionServer;
 use skein_core::node::Node;
 use skein_crdt_state::{ClusterId, Edit, Kind, ObjectKey};
 use skein_gossip::{NodeId, Now};
+use skein_model::custom::Stored;
 use skein_model::devices::Listed;
 use skein_model::network::address;
 use skein_model::release::SECOND_RELEASE;
@@ -131,6 +132,23 @@ impl Backend for Daemon {
             Ok(found.await?.map(|(rendered, stored)| (rendered, stored.as_deref().map(authored).unwrap_or_default())))
         }
         .boxed()
+    }
+
+    fn custom(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<(Arc<Rendered>, Stored)>, Stopped>> {
+        self.ask(move |node, _| {
+            let rendered = node.projection().get(&object)?.clone();
+            let stored = Stored::of(node.store(), node.store().object(rendered.key.as_ref()?)?);
+            Some((rendered, stored))
+        })
+        .boxed()
+    }
+
+    fn unsettled(&self) -> BoxFuture<'_, Result<Vec<Stored>, Stopped>> {
+        self.ask(|node, _| node.unsettled()).boxed()
+    }
+
+    fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
+        self.ask(|node, _| node.outdated_members()).boxed()
     }
 
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {

@@ -46,6 +46,11 @@ impl Snapshot {
         }
     }
 
+    /// The length of its text; 0 while it is parsed.
+    pub(super) fn packed_bytes(&self) -> usize {
+        if let Snapshot::Packed(packed) = self { packed.json.len() } else { 0 }
+    }
+
     /// Its stamp and its heads.
     pub(super) fn version(&self) -> (u64, &[WriteId]) {
         match self {

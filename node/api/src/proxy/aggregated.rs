@@ -18,6 +18,7 @@ use futures::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
 use skein_dial::{Connection, DialError, Tls, Trust};
 use skein_kube::authorize::{Action, User};
+use skein_kube::discovery::Extra;
 use skein_kube::resource::API_SERVICES;
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
@@ -46,19 +47,6 @@ const CERTIFICATE_S: u64 = 3600;
 /// The resources of the servers that have last answered, by the names of their APIServices.
 pub(crate) type Discovered = Mutex<BTreeMap<String, Vec<Value>>>;
 
-/// A version of a group that another server serves.
-#[derive(Debug, Clone, PartialEq)]
-pub struct RemoteVersion {
-    /// The group.
-    pub group: String,
-    /// The version.
-    pub version: String,
-    /// The rows of its APIResourceList.
-    pub resources: Vec<Value>,
-    /// Whether the server did not answer when it was last asked.
-    pub stale: bool,
-}
-
 fn is_remote(api_service: &Value) -> bool {
     api_service["spec"]["service"].is_object() && !is_built_in(text(&api_service["spec"]["group"]))
 }
@@ -67,14 +55,14 @@ fn is_remote(api_service: &Value) -> bool {
 ///
 /// # Errors
 /// When the daemon stops.
-pub async fn groups(shell: &Shell) -> Result<Vec<RemoteVersion>, Stopped> {
+pub async fn groups(shell: &Shell) -> Result<Vec<Extra>, Stopped> {
     let configured = configured::now(shell).await?;
     let mut all: Vec<&Value> = configured.api_services.iter().map(|one| &**one).filter(|one| is_remote(one)).collect();
     all.sort_by_key(|one| std::cmp::Reverse(one["spec"]["versionPriority"].as_i64()));
     let discovered = shell.discovered.lock().unwrap_or_else(PoisonError::into_inner);
     let extra = |one: &Value| {
         let resources = discovered.get(text(&one["metadata"]["name"]));
-        RemoteVersion {
+        Extra {
             group: text(&one["spec"]["group"]).to_owned(),
             version: text(&one["spec"]["version"]).to_owned(),
             resources: resources.into_iter().flatten().cloned().collect(),

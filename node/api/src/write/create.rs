@@ -31,7 +31,7 @@ use crate::{claims, copies, derived, events, limits, quotas, services, too_early
 type Changes = broadcast::Receiver<Arc<Vec<ProjectedChange>>>;
 
 /// How many names are tried for `generateName`, and the length of their random suffix.
-const NAMES_LIMIT: usize = 8;
+pub(crate) const NAMES_LIMIT: usize = 8;
 const NAME_LETTERS: usize = 5;
 
 /// Answers a create.
@@ -165,23 +165,32 @@ pub async fn owner(shell: &Shell, resource: &Resource, namespace: &Arc<str>) -> 
     if !resource.namespaced {
         return Ok(None);
     }
+    self::namespace(shell, namespace, |why| Status::forbidden(resource, "", why)).await.map(Some)
+}
+
+/// The current incarnation of a namespace that takes new objects. `forbid` words the refusal of one that is terminating.
+pub(crate) async fn namespace(
+    shell: &Shell,
+    namespace: &Arc<str>,
+    forbid: impl Fn(&str) -> Status,
+) -> Result<ObjectKey, Status> {
     let object = ApiRef { kind: Kind::new("Namespace"), namespace: "".into(), name: namespace.clone() };
     let found = shell.backend.get(object).await?;
     let missing = || Status::not_found(&NAMESPACES, namespace);
     let found = found.ok_or_else(missing)?;
     if found.value["metadata"]["deletionTimestamp"].is_string() {
         let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
-        let mut refusal = Status::forbidden(resource, "", &why);
+        let mut refusal = forbid(&why);
         // Controllers stop retrying when they see this cause.
         let message = format!("namespace {namespace} is being terminated");
         let cause = Cause { reason: "NamespaceTerminating", message, field: "metadata.namespace".to_owned() };
         refusal.details.get_or_insert_default().causes.push(cause);
         return Err(refusal);
     }
-    found.key.clone().map(Some).ok_or_else(missing)
+    found.key.clone().ok_or_else(missing)
 }
 
-fn random_letters() -> Result<String, Status> {
+pub(crate) fn random_letters() -> Result<String, Status> {
     // Kubernetes' alphabet for suffixes: no vowels, so that no words come out.
     const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
     let bytes = random_bytes::<NAME_LETTERS>()?;

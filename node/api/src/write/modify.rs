@@ -28,7 +28,7 @@ pub async fn replace(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target
         |current: &Rendered| prepare_update(target.resource, &current.value, body, asked.content_type(), &options);
     let (mut current, mut authored) = read::managed(shell, target).await?;
     let mut prepared = prepare(&current)?;
-    if wait_to_see(shell, target, &current, prepared.resource_version.as_deref()).await? {
+    if wait_to_see(shell, &target.object, &current, prepared.resource_version.as_deref()).await? {
         (current, authored) = read::managed(shell, target).await?;
         prepared = prepare(&current)?;
     }
@@ -60,7 +60,7 @@ pub async fn patch(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
         let (current, authored) = read::managed(shell, target).await?;
         let value = Versioned { value: &current.value, version: shell.hub.version_of(current.stamp) }.to_value();
         let mut prepared = prepare_patch(target.resource, &value, body, asked.content_type(), &options)?;
-        if race == 1 && wait_to_see(shell, target, &current, prepared.resource_version.as_deref()).await? {
+        if race == 1 && wait_to_see(shell, &target.object, &current, prepared.resource_version.as_deref()).await? {
             continue;
         }
         let named = lock(shell, target, &current, prepared.resource_version.as_deref())?;
@@ -71,7 +71,7 @@ pub async fn patch(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
         let change = Change { if_heads, notes, ..Change::default() };
         match update(shell, asked, target, &current, prepared, change).await {
             Err(status) if status.reason == "Conflict" && retry => {
-                until_shown_again(shell, target, Some(&current.heads)).await?;
+                until_shown_again(shell, &target.object, Some(&current.heads)).await?;
             }
             other => return Ok(other?.into_answer(shell, target)),
         }

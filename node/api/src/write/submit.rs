@@ -4,7 +4,7 @@ use axum::http::header;
 use serde_json::Value;
 use skein_crdt_state::{Edit, Kind, ObjectKey, Operation};
 use skein_kube::status::Status;
-use skein_model::request::{Durability, WriteOp, WriteReply, WriteRequest};
+use skein_model::request::{Durability, WriteError, WriteOp, WriteReply, WriteRequest};
 
 use crate::answer::refused;
 use crate::routes::{ApiRequest, Target};
@@ -32,6 +32,16 @@ pub(crate) async fn send_as(
     op: WriteOp,
     operation: Operation,
 ) -> Result<WriteReply, Status> {
+    submit(shell, asked, op, operation).await?.map_err(|error| refused(target.resource, target.name(), &error))
+}
+
+/// Submits a write to the node. The inner error is its refusal.
+pub(crate) async fn submit(
+    shell: &Shell,
+    asked: &ApiRequest<'_>,
+    op: WriteOp,
+    operation: Operation,
+) -> Result<Result<WriteReply, WriteError>, Status> {
     let request = WriteRequest {
         op,
         durability: durability(asked.call)?,
@@ -41,8 +51,10 @@ pub(crate) async fn send_as(
         request_id: request_id(asked.call)?,
     };
     let is_local = request.durability == Durability::Local;
-    let reply = shell.backend.write(request).await?;
-    let mut reply = reply.map_err(|error| refused(target.resource, target.name(), &error))?;
+    let mut reply = match shell.backend.write(request).await? {
+        Ok(reply) => reply,
+        Err(error) => return Ok(Err(error)),
+    };
     if is_local && reply.changed {
         reply
             .warnings
@@ -52,7 +64,7 @@ pub(crate) async fn send_as(
     if !reply.warnings.is_empty() {
         shell.metrics.writes_warned.increment();
     }
-    Ok(reply)
+    Ok(Ok(reply))
 }
 
 pub(crate) async fn edits(
@@ -83,7 +95,7 @@ fn durability(call: &Call) -> Result<Durability, Status> {
 }
 
 /// The field manager: `fieldManager`, or else the first word of the user agent.
-fn manager(asked: &ApiRequest<'_>) -> String {
+pub(crate) fn manager(asked: &ApiRequest<'_>) -> String {
     let agent = asked.call.header(header::USER_AGENT.as_str()).unwrap_or("unknown");
     let named = asked.query.get("fieldManager").filter(|name| !name.is_empty());
     let name = named.unwrap_or_else(|| agent.split(['/', ' ']).next().unwrap_or(agent));

@@ -7,7 +7,7 @@ use skein_kube::status::Status;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
-use crate::backend::Rendered;
+use crate::backend::{ApiRef, Rendered};
 use crate::hub::stamp_of;
 use crate::routes::Target;
 use crate::shell::Shell;
@@ -27,28 +27,39 @@ pub fn lock(
     current: &Rendered,
     version: Option<&str>,
 ) -> Result<Option<Vec<WriteId>>, Status> {
+    match is_current(shell, &target.object, current, version)? {
+        Some(false) => Err(Status::conflict(target.resource, target.name())),
+        named => Ok(named.map(|_| current.heads.clone())),
+    }
+}
+
+/// Whether an object was not written since the resourceVersion that a client has named, if it has.
+pub(crate) fn is_current(
+    shell: &Shell,
+    object: &ApiRef,
+    current: &Rendered,
+    version: Option<&str>,
+) -> Result<Option<bool>, Status> {
     let Some(text) = version.filter(|text| !text.is_empty() && *text != "0") else { return Ok(None) };
     let wrong = |_| Status::bad_request(format!("metadata.resourceVersion: \"{text}\" is not a whole number"));
     let stamp = stamp_of(text.parse().map_err(wrong)?);
     // Only writes conflict; a change of status does not.
-    let same =
-        stamp == current.stamp || shell.hub.heads_at(&target.object, stamp).is_some_and(|heads| heads == current.heads);
-    if same { Ok(Some(current.heads.clone())) } else { Err(Status::conflict(target.resource, target.name())) }
+    Ok(Some(stamp == current.stamp || shell.hub.heads_at(object, stamp).is_some_and(|heads| heads == current.heads)))
 }
 
 /// Waits for a version that the client read from another peer. Returns whether it had to wait and the version arrived.
 pub(crate) async fn wait_to_see(
     shell: &Shell,
-    target: &Target,
+    object: &ApiRef,
     current: &Rendered,
     version: Option<&str>,
 ) -> Result<bool, Status> {
     let Some(seen) = version.and_then(|text| text.parse().ok()).map(stamp_of) else { return Ok(false) };
     let is_behind = |stamp: u64| stamp < seen;
-    if !is_behind(current.stamp) || shell.hub.heads_at(&target.object, seen).is_some() {
+    if !is_behind(current.stamp) || shell.hub.heads_at(object, seen).is_some() {
         return Ok(false);
     }
-    until_shown(shell, target, HEARD_WITHIN, |now| now.is_none_or(|now| !is_behind(now.stamp))).await
+    until_shown(shell, object, HEARD_WITHIN, |now| now.is_none_or(|now| !is_behind(now.stamp))).await
 }
 
 /// Waits until the visible object has heads other than `seen`. A peer's write is visible only once all its parts have
@@ -56,21 +67,21 @@ pub(crate) async fn wait_to_see(
 ///
 /// # Errors
 /// When the node stops.
-pub(crate) async fn until_shown_again(shell: &Shell, target: &Target, seen: Option<&[WriteId]>) -> Result<(), Status> {
-    until_shown(shell, target, SHOWN_WAIT, |now| now.map(|now| &*now.heads) != seen).await.map(drop)
+pub(crate) async fn until_shown_again(shell: &Shell, object: &ApiRef, seen: Option<&[WriteId]>) -> Result<(), Status> {
+    until_shown(shell, object, SHOWN_WAIT, |now| now.map(|now| &*now.heads) != seen).await.map(drop)
 }
 
 /// Waits at most `within` for the visible object to satisfy `is_wanted`. Returns whether it does.
 async fn until_shown(
     shell: &Shell,
-    target: &Target,
+    object: &ApiRef,
     within: Duration,
     is_wanted: impl Fn(Option<&Rendered>) -> bool,
 ) -> Result<bool, Status> {
     let mut changes = shell.backend.changes();
     let shown = async {
         loop {
-            if is_wanted(shell.backend.get(target.object.clone()).await?.as_deref()) {
+            if is_wanted(shell.backend.get(object.clone()).await?.as_deref()) {
                 return Ok(true);
             }
             // Check again after any change, and after the receiver lagged.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Store};
 use skein_gossip::{Instant, Now};
+use skein_model::custom::{self, CLEANUP, DEFINITION_KIND};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::owner::OwnerReference;
 use skein_model::objects::terminating::{
@@ -59,9 +60,9 @@ const DERIVED_OBJECTS: [(&str, &str); 5] = [
 ];
 
 /// The kind under which an owner is stored; `None`: its kind is not served, so nothing can be known of it.
-fn stored_kind(_store: &Store, owner: &OwnerReference) -> Option<Kind> {
+fn stored_kind(store: &Store, owner: &OwnerReference) -> Option<Kind> {
     let group = owner.kind.as_str().split_once('.').map_or("", |(_, group)| group);
-    kind::SERVED_GROUPS.contains(&group).then(|| owner.kind.clone())
+    kind::SERVED_GROUPS.contains(&group).then(|| owner.kind.clone()).or_else(|| custom::stored_kind(store, &owner.kind))
 }
 
 /// Whether an owner is a deleted incarnation of an object in the dependent's namespace, or in none.
@@ -221,7 +222,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
         by_owners(store, cache, view, &mut unblocked, &mut found);
     }
     if view.release.number >= THIRD_RELEASE {
-        finish_marked(store, &cache.dependents, &mut found);
+        finish_marked(store, &cache.dependents, view.now.wall_ms, &mut found);
     }
     let mut finished: Vec<(&ObjectKey, &str)> = unblocked.iter().map(|key| (key, FOREGROUND)).collect();
     for namespace in cache.dependents.emptying.difference(&unblocked).filter(|key| store.is_live(key)) {
@@ -237,12 +238,21 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
     found
 }
 
-/// Ends the deletions that wait for nothing, and those that wait only until no dependent names their object.
-fn finish_marked(store: &Store, dependents: &Dependents, found: &mut Found) {
+/// Ends the deletions that wait for nothing, and those that wait only until no dependent names their object, or a definition has no objects.
+fn finish_marked(store: &Store, dependents: &Dependents, wall_ms: u64, found: &mut Found) {
     for object in dependents.marked.iter().filter(|key| store.is_live(key)).filter_map(|key| store.object(key)) {
         let (key, deletion) = (object.key(), Deletion::of(object));
         if deletion.is_due() {
             found.orphans.push((key.clone(), DeletionStep::Delete));
+        } else if deletion.awaits(CLEANUP) && key.kind().as_str() == DEFINITION_KIND {
+            // An object that is younger than the request was made across a cut, and stays dormant.
+            let requested = object.leaf("metadata.deletionTimestamp").map(|leaf| leaf.stamp);
+            let (kind, before) = (Kind::new(key.name()), found.orphans.len());
+            let known = store.live(&kind).filter(|its| Some(its.born()) <= requested);
+            found.orphans.extend(known.map(|its| (its.key().clone(), Deletion::of(its).request(None, wall_ms))));
+            if found.orphans.len() == before {
+                found.orphans.push((key.clone(), deletion.release(CLEANUP)));
+            }
         } else if deletion.awaits(ORPHAN) {
             let (uid, before) = (key.uid(&store.cluster()).to_string(), found.orphans.len());
             let named = dependents.owners.iter().filter(|(_, owners)| owners.iter().any(|owner| owner.uid == uid));
@@ -263,6 +273,7 @@ fn deletion(object: &ObjectState, view: &View) -> DeletionStep {
         kind::VOLUME_CLAIM_KIND => Some(CLAIM_PROTECTION),
         kind::VOLUME_KIND => Some(VOLUME_PROTECTION),
         NAMESPACE_KIND => Some(NAMESPACE_CONTENT),
+        DEFINITION_KIND => Some(CLEANUP),
         _ => None,
     };
     Deletion::of(object).request(protection.filter(|_| view.release.number >= THIRD_RELEASE), view.now.wall_ms)

@@ -14,6 +14,8 @@
 //! 5. A request carries its timestamp. It can arrive long after another coordinator has decided it, and must not win over later writes.
 //! 6. A request is sealed, because it may contain secret values.
 //! 7. A client is answered only after the projection is refreshed, so that it can read its own write.
+//! 8. Every write of a custom object is decided, since it replaces a whole value. A coordinator with a quorate leader stamps that leader's
+//!    term on it, so after a cut the majority's value wins whatever the clocks say. That is the side on which Lease holders act.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ClusterId, Envelope, EpochId, Hlc, Keyring, NameKey, Sealed, WriteId};
 use skein_gossip::{Instant, NodeId, Now};
+use skein_model::custom;
 use skein_model::request::{RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
 
 use super::copies::FIRST_OWN_REQUEST;
@@ -145,8 +148,10 @@ struct Asked {
 
 /// Who decides a write, if it needs a decision.
 pub(super) fn decided_by(op: &WriteOp) -> Option<By> {
-    match op.name()?.kind().as_str() {
+    let name = op.name()?;
+    match name.kind().as_str() {
         LEASE_KIND => Some(By::Leader),
+        _ if custom::is_custom(name.kind()) => Some(By::Coordinator),
         _ => op.if_heads().map(|_| By::Coordinator),
     }
 }

@@ -86,7 +86,7 @@ impl Node {
         let by = self.store.members().get(by).map_or_else(|| by.short(), |member| member.name.clone());
         let cluster = self.store.cluster();
         self.event(Event {
-            kind: key.kind().to_string(),
+            kind: skein_model::custom::shown_kind(&self.store, key.kind()),
             namespace: key.namespace().unwrap_or_default().to_owned(),
             name: key.name().to_owned(),
             uid: key.uid(&cluster).to_string(),

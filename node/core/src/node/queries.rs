@@ -6,9 +6,11 @@ use std::sync::Arc;
 use skein_crdt_state::{Layout, Store};
 use skein_election::Leadership;
 use skein_gossip::NodeId;
+use skein_model::custom::Stored;
 use skein_model::status::NodeStatus;
 
 use super::Node;
+use super::quorum::Quorum;
 use crate::project::Projection;
 
 impl Node {
@@ -34,6 +36,23 @@ impl Node {
     #[must_use]
     pub fn projection(&self) -> &Projection {
         &self.projection
+    }
+
+    /// The custom objects with concurrent bodies that this node coordinates.
+    #[must_use]
+    pub fn unsettled(&self) -> Vec<Stored> {
+        let quorum = Quorum { me: self.me, store: &self.store, peers: &self.peers, election: &self.election };
+        let own =
+            self.projection.unsettled().filter(|key| quorum.coordinators(&key.name_key()).next() == Some(self.me));
+        own.filter_map(|key| self.store.object(key)).map(|object| Stored::of(&self.store, object)).collect()
+    }
+
+    /// The names of the members that run an earlier release than this node.
+    #[must_use]
+    pub fn outdated_members(&self) -> Vec<String> {
+        let outdated =
+            self.store.members().active().iter().filter(|node| self.understood_by(node) < self.config.speaks);
+        outdated.map(|node| self.projection.node_name(node).to_string()).collect()
     }
 
     /// How objects become leaves.

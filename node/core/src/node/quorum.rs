@@ -6,6 +6,8 @@ use sha2::{Digest, Sha256};
 use skein_crdt_state::{NameKey, ObjectKey, Store};
 use skein_election::Election;
 use skein_gossip::NodeId;
+use skein_model::custom;
+use skein_model::release::THIRD_RELEASE;
 use skein_model::status::NodeStatus;
 
 use super::Peers;
@@ -37,15 +39,16 @@ impl Quorum<'_> {
             .filter(|node| members.is_active(node) && !members.is_observer(node))
             .collect();
         order.sort_by_cached_key(rank);
-        order.into_iter().filter(move |node| self.takes_writes(node))
+        let release = if custom::is_custom(name.kind()) { THIRD_RELEASE } else { 0 };
+        order.into_iter().filter(move |node| self.takes_writes(node, release))
     }
 
-    /// False if the node reports a disk error.
-    fn takes_writes(self, node: &NodeId) -> bool {
+    /// False if the node reports a disk error, or a release before this one.
+    fn takes_writes(self, node: &NodeId, release: u32) -> bool {
         let report = self.store.report(node, "node");
         report
             .and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok())
-            .is_none_or(|status| status.disk.is_empty())
+            .is_none_or(|status| status.disk.is_empty() && status.speaks >= release)
     }
 
     /// Whether these voters and this node are a majority. A node that may have forgotten what it knew of the object does not count.

@@ -4,6 +4,7 @@
 use sha2::{Digest, Sha256};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState};
 use skein_model::conflicts::{self, Conflict};
+use skein_model::custom;
 use skein_model::rendered::rfc3339;
 use skein_model::slot::SLOT_KIND;
 use skein_model::status::Event;
@@ -32,7 +33,7 @@ fn event(sources: &Sources<'_>, object: &ObjectState, conflict: &Conflict) -> Ma
     let name = |node: &_| members.get(node).map_or_else(|| node.short(), |member| member.name.clone());
     let since_ms = conflict.since().millis();
     let event = Event {
-        kind: key.kind().to_string(),
+        kind: custom::shown_kind(sources.store, key.kind()),
         namespace: key.namespace().unwrap_or_default().to_owned(),
         name: key.name().to_owned(),
         uid: key.uid(&sources.store.cluster()).to_string(),

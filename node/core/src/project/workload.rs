@@ -201,6 +201,7 @@ impl Facts {
             VOLUME_KIND => (vec![self.persistent_volume(sources, object)], None),
             BUDGET_KIND => self.budget(sources, object),
             AUTOSCALER_KIND => (vec![self.autoscaler(sources, object)], None),
+            _ if skein_model::custom::is_custom(key.kind()) => (vec![super::custom::render(sources, object)], None),
             NODE_KIND if !self.stands_alone(sources, key) => (Vec::new(), None),
             _ => {
                 let mut made = self.render_plain(sources, object);

@@ -166,10 +166,10 @@ pub(super) fn drop_unowned(schema: &Schema, value: &mut Value, last: &FieldSet, 
     };
     match value {
         Value::Object(fields) if !schema.atomic => {
-            fields.retain(|name, child| stays(&Element::Field(name.clone()), child))
+            fields.retain(|name, child| stays(&Element::Field(name.clone()), child));
         }
         Value::Array(items) => {
-            items.retain_mut(|item| schema.element_of(item).is_none_or(|element| stays(&element, item)))
+            items.retain_mut(|item| schema.element_of(item).is_none_or(|element| stays(&element, item)));
         }
         _ => {}
     }

@@ -103,7 +103,13 @@ impl Body {
         past.truncate(past.iter().take(MAX_ANCESTORS).take_while(fits).count());
         let depth = parents.iter().map(|parent| parent.place.depth + 1).max().unwrap_or(0);
         let generation = parents.iter().map(|parent| parent.generation).max().unwrap_or(0) + 1;
-        Body { value, generation, lost: Vec::new(), place: Place { id, parents: ids.into_iter().cloned().collect(), depth }, past }
+        Body {
+            value,
+            generation,
+            lost: Vec::new(),
+            place: Place { id, parents: ids.into_iter().cloned().collect(), depth },
+            past,
+        }
     }
 
     /// The value of the single newest ancestor that two bodies share, if they can tell it.

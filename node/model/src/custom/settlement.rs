@@ -73,7 +73,8 @@ impl Stored {
         let version = &winner.value["apiVersion"];
         let (mut merged, mut overlaps) = (winner.clone(), Vec::new());
         for (loser, author) in losers {
-            let base = merged.base(loser).filter(|base| [base, &loser.value].iter().all(|it| it["apiVersion"] == *version));
+            let base =
+                merged.base(loser).filter(|base| [base, &loser.value].iter().all(|it| it["apiVersion"] == *version));
             let (value, found) = match base {
                 Some(base) => merge(&base, &merged.value, &loser.value, schema(version.as_str().unwrap_or_default())),
                 None => (merged.value.clone(), differences(&merged.value, &loser.value)),
@@ -153,7 +154,8 @@ impl Settlement<'_> {
 
 impl Lost {
     fn of(overlap: &Overlap, winner: &Author, loser: &Author, note: &str) -> Self {
-        let show = |value: &Option<Value>| value.as_ref().map_or_else(|| "nothing".to_owned(), |it| excerpt(it.to_string()));
+        let show =
+            |value: &Option<Value>| value.as_ref().map_or_else(|| "nothing".to_owned(), |it| excerpt(it.to_string()));
         let (kept, lost) = (show(&overlap.kept), show(&overlap.lost) + note);
         Lost { path: overlap.path.clone(), kept: (kept, winner.clone()), lost: (lost, loser.clone()) }
     }
@@ -182,7 +184,9 @@ pub(crate) fn conflicts(store: &Store, object: &ObjectState) -> Vec<Conflict> {
                 lost.extend(loser.lost);
                 differences(&kept.into(), &loser.value)
             }
-            Err(Missing) => vec![Overlap { path: "spec".into(), kept: kept.get("spec").cloned(), lost: Some("?".into()) }],
+            Err(Missing) => {
+                vec![Overlap { path: "spec".into(), kept: kept.get("spec").cloned(), lost: Some("?".into()) }]
+            }
         };
         lost.extend(found.iter().map(|overlap| Lost::of(overlap, by, author, " (not merged yet)")));
     }

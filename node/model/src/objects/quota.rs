@@ -157,6 +157,9 @@ fn of_service(spec: &Value) -> BTreeMap<String, u64> {
 /// The object count resource of a stored kind: `count/jobs.batch`.
 #[must_use]
 pub fn count_name(kind: &str) -> String {
+    if crate::custom::is_custom(&skein_crdt_state::Kind::new(kind)) {
+        return format!("count/{kind}");
+    }
     let kind = kind.to_ascii_lowercase();
     let (name, group) = kind.split_at(kind.find('.').unwrap_or(kind.len()));
     match name.strip_suffix('y') {

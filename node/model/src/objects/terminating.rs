@@ -2,6 +2,7 @@
 
 use skein_crdt_state::{Edit, ObjectState, Scalar};
 
+use crate::custom;
 use crate::request::grace;
 
 /// Keeps an object until its dependents are gone.
@@ -23,6 +24,8 @@ pub struct Deletion {
     /// Whether it was requested.
     pub is_marked: bool,
     finalizers: Vec<String>,
+    /// Whether each finalizer has a leaf of its own.
+    is_custom: bool,
 }
 
 /// The next write in an object's deletion.
@@ -40,12 +43,16 @@ impl Deletion {
     /// Reads it from any object.
     #[must_use]
     pub fn of(object: &ObjectState) -> Self {
+        let is_custom = custom::is_custom(object.key().kind());
         let finalizers: Option<Vec<String>> = match object.get(FINALIZERS) {
+            _ if is_custom => {
+                Some(custom::finalizers::list(object.leaves().iter().map(|(path, leaf)| (path, &leaf.value))))
+            }
             Some(Scalar::Json(text)) => serde_json::from_str(text).ok(),
             _ => None,
         };
         let is_marked = object.get("metadata.deletionTimestamp").is_some();
-        Deletion { is_marked, finalizers: finalizers.into_iter().flatten().collect() }
+        Deletion { is_marked, finalizers: finalizers.into_iter().flatten().collect(), is_custom }
     }
 
     /// Whether it is marked and waits for this finalizer.
@@ -75,7 +82,12 @@ impl Deletion {
             return DeletionStep::Wait;
         }
         let mut edits = grace::of_pod(0, wall_ms);
-        edits.extend(added.map(|added| set_finalizers(&[self.finalizers.as_slice(), &[added.to_owned()]].concat())));
+        edits.extend(added.map(|added| {
+            if self.is_custom {
+                return Edit::set(&custom::finalizers::leaf(added), Scalar::Int(i64::from(i32::MAX)));
+            }
+            set_finalizers(&[self.finalizers.as_slice(), &[added.to_owned()]].concat())
+        }));
         DeletionStep::Edit(edits)
     }
 
@@ -83,7 +95,12 @@ impl Deletion {
     #[must_use]
     pub fn release(&self, finalizer: &str) -> DeletionStep {
         let others: Vec<String> = self.finalizers.iter().filter(|known| *known != finalizer).cloned().collect();
-        if others.is_empty() { DeletionStep::Delete } else { DeletionStep::Edit(vec![set_finalizers(&others)]) }
+        if others.is_empty() {
+            return DeletionStep::Delete;
+        }
+        let edit =
+            if self.is_custom { Edit::unset(&custom::finalizers::leaf(finalizer)) } else { set_finalizers(&others) };
+        DeletionStep::Edit(vec![edit])
     }
 }
 

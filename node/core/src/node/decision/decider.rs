@@ -11,6 +11,7 @@ use skein_crdt_state::sealed::SealError;
 use skein_crdt_state::{Envelope, Hlc, NameKey, ObjectKey, WriteId};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now, Offence};
+use skein_model::custom;
 use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 
 use super::super::durability::{Completed, ReplyTo, Rule, Write};
@@ -148,7 +149,11 @@ impl Decisions {
         };
         let lacks = match &request.op {
             WriteOp::Edit { key, if_heads, .. } | WriteOp::Delete { key, if_heads } => depends(key, if_heads),
-            WriteOp::Create { .. } | WriteOp::Remove { .. } => None,
+            // Its namespace may still be on its way here.
+            WriteOp::Create { name, .. } => {
+                name.owner().filter(|owner| !cx.store.is_over(owner) && !cx.store.is_live(owner)).map(|_| Vec::new())
+            }
+            WriteOp::Remove { .. } => None,
         };
         if let Some(heads) = lacks {
             return self.send_verdict(cx, now, origin, Some(name), Verdict::Behind(heads));
@@ -157,7 +162,9 @@ impl Decisions {
             let error = WriteError::Refused("a join token was used more often than this says".into());
             return self.send_verdict(cx, now, origin, Some(name), Verdict::Failed(error));
         }
-        self.decide_now(cx, now, origin, request, name, (Rule::Next(next), 0, as_of));
+        let leadership = cx.election.leadership();
+        let term = if custom::is_custom(name.kind()) && leadership.quorate { leadership.term } else { 0 };
+        self.decide_now(cx, now, origin, request, name, (Rule::Next(next), term, as_of));
     }
 
     fn decide_as_leader(

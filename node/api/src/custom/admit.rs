@@ -1,0 +1,83 @@
+//! Takes a draft through mutating webhooks, schema and rules, policies and validating webhooks, in that order.
+
+use futures::future::BoxFuture;
+use serde_json::Value;
+use skein_custom::{Checked, Part, Write};
+use skein_kube::status::Status;
+
+use super::Request;
+use crate::admit::{self, Attributes, Convert, Operation, Version};
+use crate::dial::text;
+
+impl Convert for Request<'_> {
+    fn convert<'a>(&'a self, object: &'a Value, to: &'a Version) -> BoxFuture<'a, Result<Value, Status>> {
+        Box::pin(async move {
+            let view = self.view.in_version(&to.version).ok_or_else(Status::no_such_resource)?;
+            view.converted(self.shell, object).await
+        })
+    }
+}
+
+impl Request<'_> {
+    /// What may be stored of a draft. `live` is the object as it is.
+    pub(super) async fn admit(
+        &self,
+        write: &Write<'_>,
+        live: Option<&Value>,
+        mut object: Value,
+        dry_run: bool,
+    ) -> Result<Checked, Status> {
+        let (shell, call, served) = (self.shell, self.asked.call, self.served());
+        if !admit::is_needed(shell, call).await? {
+            return served.finish(write, live, object);
+        }
+        let operation = if live.is_some() { Operation::Update } else { Operation::Create };
+        let options = admit::write_options(&self.asked.query);
+        let attributes = self.attributes(operation, text(&object["metadata"]["name"]), dry_run, options);
+        if self.part == Part::Scale {
+            let old = served.scale_or_zero(live.unwrap_or(&object))?;
+            let mut scale = served.scale_or_zero(&object)?;
+            admit::mutate(shell, call, &attributes, &mut scale, &old, self).await?;
+            let checked = served.finish(write, live, served.with_scale(&object, &scale)?)?;
+            admit::validate(shell, call, &attributes, &scale, &old, self).await?;
+            return Ok(checked);
+        }
+        let old = live.unwrap_or(&Value::Null);
+        admit::mutate(shell, call, &attributes, &mut object, old, self).await?;
+        let checked = served.finish(write, live, object)?;
+        admit::validate(shell, call, &attributes, &checked.object, old, self).await?;
+        Ok(checked)
+    }
+
+    /// Asks whether an object may be deleted.
+    pub(super) async fn admit_deletion(&self, live: &Value, dry_run: bool) -> Result<(), Status> {
+        let (shell, call) = (self.shell, self.asked.call);
+        let attributes = self.attributes(Operation::Delete, text(&live["metadata"]["name"]), dry_run, Value::Null);
+        admit::mutate(shell, call, &attributes, &mut Value::Null, live, self).await?;
+        admit::validate(shell, call, &attributes, &Value::Null, live, self).await
+    }
+
+    fn attributes(&self, operation: Operation, name: &str, dry_run: bool, options: Value) -> Attributes {
+        let (definition, own) = (self.served().definition(), &self.served().version().name);
+        let others = definition.versions.iter().filter(|version| version.name != *own);
+        let (subresource, kind, kind_version) = match self.part {
+            Part::Whole => ("", definition.names.kind.as_str(), None),
+            Part::Status => ("status", definition.names.kind.as_str(), None),
+            Part::Scale => ("scale", "Scale", Some(Version::new("autoscaling", "v1"))),
+        };
+        Attributes {
+            operation,
+            version: Version::new(&definition.group, own),
+            equivalents: others.map(|version| Version::new(&definition.group, &version.name)).collect(),
+            resource: definition.names.plural.clone(),
+            subresource: subresource.to_owned(),
+            kind: kind.to_owned(),
+            kind_version,
+            namespace: self.namespace.to_string(),
+            name: name.to_owned(),
+            user: self.asked.call.caller.user.clone(),
+            dry_run,
+            options,
+        }
+    }
+}

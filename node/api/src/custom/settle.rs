@@ -1,0 +1,132 @@
+//! Settles concurrent bodies after a cut: submits their merge to admission as the user `system:merge`, and writes the outcome.
+//!
+//! An object's coordinator does it, so that usually one node does. A webhook that does not answer is no refusal: just after a heal it may
+//! be about to. So the coordinator tries again, and only a client's write, which cannot wait, takes silence for one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
+use serde_json::Value;
+use skein_crdt_state::{ObjectKey, Operation};
+use skein_custom::Part;
+use skein_kube::admission::WriteOptions;
+use skein_kube::status::Status;
+use skein_model::custom::{Stored, body_of};
+use skein_model::request::{WriteError, WriteOp};
+use tokio::time::{Instant, sleep};
+
+use super::{Request, View, catalog};
+use crate::answer::refused_otherwise;
+use crate::backend::ApiRef;
+use crate::query::Query;
+use crate::routes::ApiRequest;
+use crate::shell::{Call, Shell};
+use crate::write;
+
+/// Who settles, and with which field manager.
+const USER: &str = "system:merge";
+const MANAGER: &str = "skein";
+/// How often the node is asked for unsettled objects.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The pause after a failed attempt.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// How many objects are settled at once.
+const AT_ONCE: usize = 16;
+
+/// Settles the objects that this node coordinates, until the daemon stops.
+pub(crate) fn run(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut failed: BTreeMap<ObjectKey, Instant> = BTreeMap::new();
+        loop {
+            sleep(LOOK_EVERY).await;
+            // This also ends the watches of definitions that have changed.
+            let Ok(definitions) = catalog::now(&shell).await else { return };
+            if definitions.catalog.definitions().next().is_none() {
+                continue;
+            }
+            let Ok(unsettled) = shell.backend.unsettled().await else { return };
+            failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
+            let mut attempts = Vec::new();
+            for stored in unsettled.into_iter().filter(|stored| !failed.contains_key(stored.key())) {
+                // Without its definition it is dormant, and is settled when that returns.
+                let Some(view) = definitions.stored(stored.key().kind()) else { continue };
+                let shell = shell.clone();
+                attempts.push(async move { (stored.key().clone(), settle(&shell, &view, &stored, false).await) });
+            }
+            for (key, outcome) in stream::iter(attempts).buffer_unordered(AT_ONCE).collect::<Vec<_>>().await {
+                if let Err(status) = outcome {
+                    tracing::debug!(%key, why = status.message, "an object is not settled yet");
+                    failed.insert(key, Instant::now());
+                }
+            }
+        }
+    })
+}
+
+/// Settles an object, unless another write comes first. Returns whether an edit was not kept.
+pub(super) fn settle<'a>(
+    shell: &'a Arc<Shell>,
+    view: &'a View,
+    stored: &'a Stored,
+    cannot_wait: bool,
+) -> BoxFuture<'a, Result<bool, Status>> {
+    Box::pin(async move {
+        let (key, call) = (stored.key(), Call::of_daemon(USER, MANAGER));
+        let asked = ApiRequest { call: &call, query: Query::default(), accept: "", fields: Ok(Default::default()) };
+        let (namespace, name) = (key.namespace().unwrap_or("").into(), key.name().into());
+        let mut request = Request { shell, asked: &asked, view: view.clone(), namespace, name, part: Part::Whole };
+        let source = view.served.definition().source().clone();
+        let schema = |api_version: &str| {
+            let mut versions = source["spec"]["versions"].as_array().into_iter().flatten();
+            let found = versions.find(|version| version["name"].as_str() == api_version.rsplit('/').next());
+            found.map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"])
+        };
+        let settlement =
+            stored.settlement(schema).map_err(|missing| request.not_stored(key.name(), &missing.into()))?;
+        let verdict = match settlement.proposal().map(|proposal| (proposal, view.of_object(proposal))) {
+            None => Ok(settlement.winner().clone()),
+            Some((_, None)) => Err("the definition lacks the version in which they were made".to_owned()),
+            Some((proposal, Some(view))) => {
+                request.view = view;
+                match request.admit_merge(stored, proposal).await {
+                    Err(status) if status.code >= 500 && !cannot_wait => return Err(status),
+                    verdict => verdict.map_err(|status| status.message),
+                }
+            }
+        };
+        let (edits, loses) = settlement.edits(verdict).map_err(|error| request.not_stored(key.name(), &error))?;
+        let op = WriteOp::Edit { key: key.clone(), edits, if_heads: Some(stored.heads().to_vec()) };
+        match write::submit(shell, &asked, op, Operation::Update).await? {
+            Ok(_) => Ok(loses),
+            Err(WriteError::Conflict(_) | WriteError::NotFound(_)) => Ok(false),
+            Err(error) => Err(refused_otherwise(&error)),
+        }
+    })
+}
+
+impl Request<'_> {
+    /// The body that admission makes of a merged one, which follows the winner.
+    async fn admit_merge(&self, stored: &Stored, proposal: &Value) -> Result<Value, Status> {
+        let object = ApiRef { kind: self.view.kind(), namespace: self.namespace.clone(), name: self.name.clone() };
+        let mut live = [stored.render().map_err(|missing| self.not_stored(&self.name, &missing.into()))?];
+        // The metadata that follows from the key is the same in whatever version is shown.
+        let shown = self.shell.backend.get(object).await?;
+        let shown = shown.ok_or_else(|| Status::unavailable("it is not shown yet", 1))?;
+        for field in ["name", "namespace", "uid", "creationTimestamp"] {
+            shown.value["metadata"].get(field).inspect(|value| live[0]["metadata"][field] = (*value).clone());
+        }
+        self.view.show_all(self.shell, &mut live).await?;
+        let ([live], has_status) = (live, self.served().version().has_status);
+        let mut draft = proposal.clone();
+        draft["metadata"] = live["metadata"].clone();
+        if let Some(status) = live.get("status").filter(|_| has_status) {
+            draft["status"] = status.clone();
+        }
+        let checked =
+            self.admit(&self.write_of(MANAGER, &WriteOptions::default(), false), Some(&live), draft, false).await?;
+        Ok(body_of(&checked.object, has_status && proposal.get("status").is_none()))
+    }
+}

@@ -1,0 +1,166 @@
+//! Shows stored objects in the version that a client asks for: pruned and defaulted by today's schema, and converted.
+//!
+//! Nothing stored is rewritten by a read, so a field that a schema has dropped returns with it. If one object cannot be converted or is not
+//! here, the request fails. A list never shrinks.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use skein_crdt_state::Kind;
+use skein_custom::{Definition, Served, conversion};
+use skein_kube::status::Status;
+use skein_model::custom::{MISSING, Missing, STATUS_VERSION};
+use tokio_util::sync::CancellationToken;
+
+use super::catalog;
+use crate::answer::set_version;
+use crate::backend::Rendered;
+use crate::dial::{Client, text};
+use crate::shell::Shell;
+use crate::write::random_bytes;
+
+/// How long a conversion webhook may take, in seconds, as in Kubernetes.
+const CONVERSION_TIMEOUT_S: u64 = 30;
+/// The most objects in one ConversionReview.
+const CONVERSION_BATCH: usize = 100;
+
+/// A definition, with what lasts as long as it does.
+#[derive(Debug)]
+pub(crate) struct Source {
+    pub(super) definition: Arc<Definition>,
+    pub(super) converter: Option<Client>,
+    /// Cancelled when its `spec` changes, or it is gone.
+    pub(super) changed: CancellationToken,
+}
+
+/// A custom kind in one version.
+#[derive(Debug, Clone)]
+pub(crate) struct View {
+    pub(crate) served: Served,
+    /// `None` for the kind of definitions.
+    pub(super) source: Option<Arc<Source>>,
+}
+
+/// Whether a rendered object only stands in for one whose content is not here.
+pub(crate) fn is_missing(object: &Value) -> bool {
+    object["metadata"].get(MISSING).is_some()
+}
+
+impl View {
+    /// The kind in keys.
+    pub(crate) fn kind(&self) -> Kind {
+        Kind::new(&self.served.definition().name)
+    }
+
+    /// Whether an object belongs to this definition. One that an earlier definition of the other scope has left does not.
+    pub(crate) fn has(&self, object: &Value) -> bool {
+        object["metadata"].get("namespace").is_some() == self.served.definition().namespaced
+    }
+
+    /// Resolves when watches must end.
+    pub(crate) fn changed(&self) -> Option<CancellationToken> {
+        self.source.as_ref().map(|source| source.changed.clone())
+    }
+
+    /// The same kind in another version.
+    pub(super) fn in_version(&self, version: &str) -> Option<View> {
+        Some(View { served: Served::new(self.served.definition(), version)?, source: self.source.clone() })
+    }
+
+    /// The same kind in its storage version.
+    pub(super) fn storage(&self) -> View {
+        View { served: Served::storage(self.served.definition()), source: self.source.clone() }
+    }
+
+    /// The same kind in the version that an object names.
+    pub(super) fn of_object(&self, object: &Value) -> Option<View> {
+        self.in_version(text(&object["apiVersion"]).rsplit('/').next()?)
+    }
+
+    /// # Errors
+    /// 503 if an object's content is not here.
+    pub(crate) fn check_present(&self, object: &Value) -> Result<(), Status> {
+        let (kind, name) = (&self.served.definition().name, text(&object["metadata"]["name"]));
+        if is_missing(object) { Err(Status::unavailable(format!("{kind} \"{name}\": {Missing}"), 1)) } else { Ok(()) }
+    }
+
+    /// One object, with its resourceVersion.
+    pub(super) async fn show(&self, shell: &Shell, object: &Rendered) -> Result<Value, Status> {
+        self.check_present(&object.value)?;
+        self.show_even_missing(shell, object).await
+    }
+
+    /// The same, but of an object whose content is not here its metadata.
+    pub(super) async fn show_even_missing(&self, shell: &Shell, object: &Rendered) -> Result<Value, Status> {
+        let mut shown = [(*object.value).clone()];
+        self.show_all(shell, &mut shown).await?;
+        let [mut shown] = shown;
+        set_version(&mut shown, shell.hub.version_of(object.stamp));
+        Ok(shown)
+    }
+
+    /// Turns stored objects into what clients of this version see.
+    ///
+    /// # Errors
+    /// 500 when the conversion webhook fails.
+    pub(crate) async fn show_all(&self, shell: &Shell, objects: &mut [Value]) -> Result<(), Status> {
+        // A status that was written in another version than the body is converted apart from it.
+        let (mut places, mut statuses) = (Vec::new(), Vec::new());
+        for (place, object) in objects.iter_mut().enumerate() {
+            let mut take = |field: &str| object["metadata"].as_object_mut().and_then(|metadata| metadata.remove(field));
+            let (missing, status_version) = (take(MISSING), take(STATUS_VERSION));
+            object["kind"] = self.served.definition().names.kind.as_str().into();
+            if missing.is_some() {
+                object["apiVersion"] = self.served.api_version().into();
+            }
+            if let Some(version) = status_version {
+                let mut copy = object.clone();
+                copy["apiVersion"] = version;
+                places.push(place);
+                statuses.push(copy);
+            }
+        }
+        for all in [&mut *objects, &mut statuses[..]] {
+            for object in all.iter_mut() {
+                self.of_object(object).inspect(|stored| stored.served.show(object));
+            }
+            self.convert(shell, all).await?;
+        }
+        for (place, mut copy) in places.into_iter().zip(statuses) {
+            objects[place]["status"] = copy["status"].take();
+        }
+        if self.served.is_definitions() {
+            let definitions = catalog::now(shell).await?;
+            objects.iter_mut().for_each(|object| object["status"] = definitions.catalog.status(object));
+        }
+        Ok(())
+    }
+
+    /// Converts the objects of other versions into this one.
+    pub(super) async fn convert(&self, shell: &Shell, objects: &mut [Value]) -> Result<(), Status> {
+        let version = self.served.api_version();
+        let mut others: Vec<&mut Value> = objects.iter_mut().filter(|it| it["apiVersion"] != version).collect();
+        let Some(converter) = self.source.as_ref().and_then(|source| source.converter.as_ref()) else {
+            others.into_iter().for_each(|object| self.served.relabel(object));
+            return Ok(());
+        };
+        for batch in others.chunks_mut(CONVERSION_BATCH) {
+            let uid = hex::encode(random_bytes::<16>()?);
+            let sent: Vec<&Value> = batch.iter().map(|object| &**object).collect();
+            let review = conversion::request(&self.served, &uid, &sent);
+            let answer = converter.post(shell, &review, CONVERSION_TIMEOUT_S).await;
+            let answer = answer.map_err(|error| conversion::failed(&self.served, &error.to_string()))?;
+            let converted = conversion::response(&self.served, &uid, &sent, &answer)?;
+            batch.iter_mut().zip(converted).for_each(|(object, converted)| **object = converted);
+        }
+        Ok(())
+    }
+
+    /// One object of another version in this one.
+    pub(super) async fn converted(&self, shell: &Shell, object: &Value) -> Result<Value, Status> {
+        let mut one = [object.clone()];
+        self.convert(shell, &mut one).await?;
+        let [one] = one;
+        Ok(one)
+    }
+}

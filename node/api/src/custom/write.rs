@@ -1,0 +1,317 @@
+//! Creates and changes custom objects.
+//!
+//! 1. Every write is decided by the object's coordinator, against the version that it was admitted for. Otherwise two patches at two
+//!    connected peers would replace each other's body, and a rule's `oldSelf` would be stale.
+//! 2. A write that loses that race is admitted again, unless its client has named a version.
+//! 3. Concurrent bodies are settled before anything else is written.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use skein_crdt_state::{NameKey, Operation};
+use skein_custom::{Draft, Write};
+use skein_kube::admission::WriteOptions;
+use skein_kube::apply::{ApplyOptions, is_apply, only_for_apply};
+use skein_kube::authorize::Action;
+use skein_kube::status::Status;
+use skein_kube::time::rfc3339;
+use skein_model::custom::{self as stored, StoreError, Stored};
+use skein_model::release::THIRD_RELEASE;
+use skein_model::request::{WriteError, WriteOp, WriteReply};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::timeout;
+
+use super::Request;
+use crate::answer::{Answer, refused_otherwise};
+use crate::backend::{ApiRef, Rendered};
+use crate::dial::text;
+use crate::shell::now_ms;
+use crate::{access, quotas, write};
+
+/// How often a write is tried that loses races. Each loss is another write's success, so this bounds the clients of one object.
+pub(super) const RACES_LIMIT: usize = 64;
+/// How long the response waits for the written version to be shown here: its external values follow its change.
+const SHOWN_WAIT: Duration = Duration::from_secs(6);
+
+/// An object as it is shown and as it is stored, in one version.
+pub(super) struct Current {
+    pub(super) rendered: Arc<Rendered>,
+    pub(super) stored: Stored,
+    /// Whether this request has settled it, and not all could be kept.
+    pub(super) has_new_conflicts: bool,
+}
+
+/// The outcome of one attempt.
+pub(super) enum Attempt<T> {
+    Done(T),
+    /// Another write came first.
+    LostRace,
+}
+
+impl Request<'_> {
+    pub(super) fn write_of<'a>(&'a self, manager: &'a str, options: &WriteOptions, force: bool) -> Write<'a> {
+        Write {
+            namespace: &self.namespace,
+            name: &self.name,
+            part: self.part,
+            content_type: self.asked.content_type(),
+            manager,
+            force,
+            validation: options.field_validation,
+            now_ms: now_ms(),
+        }
+    }
+
+    /// Answers a POST.
+    pub(super) async fn create(&self) -> Result<Answer, Status> {
+        let (options, manager) = (self.asked.write_options()?, write::manager(self.asked));
+        let write = self.write_of(&manager, &options, false);
+        for draw in 1.. {
+            let suffix = write::random_letters()?;
+            let draft = self.served().create(&write, &self.asked.call.body, &suffix)?;
+            let name = text(&draft.object["metadata"]["name"]).to_owned();
+            match self.store_new(&write, draft, options.dry_run).await? {
+                Attempt::Done(answer) => return Ok(answer),
+                Attempt::LostRace if name.ends_with(&suffix) && draw < write::NAMES_LIMIT => {}
+                Attempt::LostRace => return Err(self.served().already_exists(&name)),
+            }
+        }
+        Err(Status::internal("no free name was found"))
+    }
+
+    /// Answers a PUT or a PATCH.
+    pub(super) async fn change(&self, is_patch: bool) -> Result<Answer, Status> {
+        let (options, force) = if is_patch && is_apply(self.asked.content_type()) {
+            ApplyOptions::of_query(self.asked.query.iter()).map(|apply| (apply.write, apply.force))?
+        } else {
+            only_for_apply(self.asked.query.iter().filter(|_| is_patch))?;
+            (self.asked.write_options()?, false)
+        };
+        let (manager, object, body) = (write::manager(self.asked), self.object(&self.name), &self.asked.call.body);
+        let write = self.write_of(&manager, &options, force);
+        for race in 1..=RACES_LIMIT {
+            let current = self.current(&object).await?;
+            let attempt = match &current {
+                None if is_patch => {
+                    let draft = self.served().patch(&write, None, body)?;
+                    self.may_create().await?;
+                    self.store_new(&write, draft, options.dry_run).await?
+                }
+                None => return Err(self.served().not_found(&self.name)),
+                Some(current) => {
+                    let live = self.view.show(self.shell, &current.rendered).await?;
+                    let draft = if is_patch {
+                        self.served().patch(&write, Some(&live), body)?
+                    } else {
+                        self.served().replace(&write, &live, body)?
+                    };
+                    let version = draft.resource_version.as_deref();
+                    if race == 1 && write::wait_to_see(self.shell, &object, &current.rendered, version).await? {
+                        continue;
+                    }
+                    self.check_preconditions(&object, &current.rendered, draft.uid.as_deref(), version)?;
+                    self.store_change(&write, (current, &live), draft, options.dry_run).await?
+                }
+            };
+            if let Attempt::Done(answer) = attempt {
+                return Ok(answer);
+            }
+            write::until_shown_again(self.shell, &object, current.as_ref().map(|it| it.stored.heads())).await?;
+        }
+        Err(self.served().conflict(&self.name))
+    }
+
+    /// The object, once what is shown of it is what is stored.
+    pub(super) async fn current(&self, object: &ApiRef) -> Result<Option<Current>, Status> {
+        let mut has_new_conflicts = false;
+        for _ in 0..RACES_LIMIT {
+            let Some((rendered, stored)) = self.shell.backend.custom(object.clone()).await? else { return Ok(None) };
+            if stored.is_unsettled() && self.asked.call.method != axum::http::Method::DELETE {
+                has_new_conflicts |= super::settle::settle(self.shell, &self.view, &stored, true).await?;
+            } else if rendered.heads == stored.heads() || stored.is_unsettled() {
+                return Ok(Some(Current { rendered, stored, has_new_conflicts }));
+            }
+            write::until_shown_again(self.shell, object, Some(&rendered.heads)).await?;
+        }
+        Err(self.served().conflict(&object.name))
+    }
+
+    pub(super) fn check_preconditions(
+        &self,
+        object: &ApiRef,
+        current: &Rendered,
+        uid: Option<&str>,
+        version: Option<&str>,
+    ) -> Result<(), Status> {
+        let found = text(&current.value["metadata"]["uid"]);
+        if let Some(uid) = uid.filter(|uid| *uid != found) {
+            return Err(self.served().uid_conflict(&object.name, uid, found));
+        }
+        match write::is_current(self.shell, object, current, version)? {
+            Some(false) => Err(self.served().conflict(&object.name)),
+            Some(true) | None => Ok(()),
+        }
+    }
+
+    /// An apply that creates needs the right to.
+    async fn may_create(&self) -> Result<(), Status> {
+        let definition = self.served().definition();
+        let (group, resource) = (definition.group.as_str(), definition.names.plural.as_str());
+        let (namespace, name) = (&*self.namespace, &*self.name);
+        let action = Action::Resource { verb: "create", group, resource, subresource: "", namespace, name };
+        access::permit(self.shell, &self.asked.call.caller.user, &action).await
+    }
+
+    async fn store_new(&self, write: &Write<'_>, draft: Draft, dry_run: bool) -> Result<Attempt<Answer>, Status> {
+        let (shell, kind) = (self.shell, self.view.kind());
+        self.check_release().await?;
+        let namespace = match self.scope() {
+            Some(namespace) => Some(write::namespace(shell, &namespace, |why| self.served().forbidden("", why)).await?),
+            None => None,
+        };
+        let checked = self.admit(write, None, draft.object, dry_run).await?;
+        let (mut new, mut warnings) = (checked.object, [draft.warnings, checked.warnings].concat());
+        let object = self.object(text(&new["metadata"]["name"]));
+        let _turn = quotas::admit_custom(shell, &object, |why| self.served().forbidden(&object.name, why)).await?;
+        let name = match namespace {
+            Some(namespace) => namespace.name_of_child(&kind, &object.name),
+            None => NameKey::root(&kind, &object.name),
+        };
+        let edits = self.edits(&Stored::empty(name.with_incarnation(1)), &Value::Null, &new, true).await?;
+        if !dry_run {
+            let Attempt::Done((reply, shown)) = self.send(&object, WriteOp::Create { name, edits }).await? else {
+                return Ok(Attempt::LostRace);
+            };
+            warnings.extend(reply.warnings);
+            new = shown.ok_or_else(|| self.served().not_found(&object.name))?;
+        } else if shell.backend.get(object).await?.is_some() {
+            return Ok(Attempt::LostRace);
+        } else {
+            self.served().show(&mut new);
+            new["metadata"]["creationTimestamp"] = rfc3339(now_ms()).into();
+            new["metadata"]["generation"] = json!(1);
+            // No object has this uid: nothing was made.
+            new["metadata"]["uid"] = json!("00000000-0000-0000-0000-000000000000");
+        }
+        self.respond(StatusCode::CREATED, &new, &warnings).map(Attempt::Done)
+    }
+
+    async fn store_change(
+        &self,
+        write: &Write<'_>,
+        (current, live): (&Current, &Value),
+        draft: Draft,
+        dry_run: bool,
+    ) -> Result<Attempt<Answer>, Status> {
+        let checked = self.admit(write, Some(live), draft.object, dry_run).await?;
+        let (mut new, mut warnings) = (checked.object, [draft.warnings, checked.warnings].concat());
+        if current.has_new_conflicts {
+            let (kind, name) = (&self.served().definition().name, &self.name);
+            warnings
+                .push(format!("it was also edited across a cut, and not all was kept; see skein why {kind}/{name}"));
+        }
+        // Operators rewrite objects unseen, and must not end the report of a conflict.
+        let is_person = !self.asked.call.caller.user.name.starts_with("system:serviceaccount:");
+        let edits = self.edits(&current.stored, live, &new, is_person && !current.has_new_conflicts).await?;
+        let (key, if_heads) = (current.stored.key().clone(), Some(current.stored.heads().to_vec()));
+        let is_finished = live["metadata"]["deletionTimestamp"].is_string()
+            && new["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty);
+        if dry_run {
+            let [before, after] = [live, &new].map(|it| stored::body_of(it, self.served().version().has_status));
+            let generation = live["metadata"]["generation"].as_u64().unwrap_or(0) + u64::from(before != after);
+            new["metadata"]["generation"] = generation.into();
+        } else if is_finished || !edits.is_empty() {
+            let op =
+                if is_finished { WriteOp::Delete { key, if_heads } } else { WriteOp::Edit { key, edits, if_heads } };
+            let Attempt::Done((reply, shown)) = self.send(&self.object(&self.name), op).await? else {
+                return Ok(Attempt::LostRace);
+            };
+            warnings.extend(reply.warnings);
+            new = shown.unwrap_or(new);
+        }
+        self.respond(StatusCode::OK, &new, &warnings).map(Attempt::Done)
+    }
+
+    async fn edits(
+        &self,
+        stored: &Stored,
+        old: &Value,
+        new: &Value,
+        ends_conflicts: bool,
+    ) -> Result<Vec<skein_crdt_state::Edit>, Status> {
+        let storage = self.view.storage();
+        let converted = storage.converted(self.shell, new).await?;
+        let has_status = storage.served.version().has_status;
+        let edits = stored.edits(&stored::Write { old, new, stored: &converted, has_status, ends_conflicts });
+        edits.map_err(|error| self.not_stored(stored.key().name(), &error))
+    }
+
+    pub(super) fn not_stored(&self, name: &str, error: &StoreError) -> Status {
+        let message = format!("{} \"{name}\" cannot be stored: {error}", self.served().definition().name);
+        match error {
+            StoreError::Missing(_) | StoreError::Unsettled => Status::unavailable(message, 1),
+            StoreError::TooLarge(_) => Status::new(413, "RequestEntityTooLarge", message),
+            StoreError::Metadata(_) | StoreError::TooDeep => Status::new(422, "Invalid", message),
+        }
+    }
+
+    /// Has a write decided. Returns the object as it was written, unless it is gone.
+    pub(super) async fn send(
+        &self,
+        object: &ApiRef,
+        op: WriteOp,
+    ) -> Result<Attempt<(WriteReply, Option<Value>)>, Status> {
+        let operation = if is_apply(self.asked.content_type()) { Operation::Apply } else { Operation::Update };
+        let (before, is_deletion) = (op.if_heads().map(<[_]>::to_vec), matches!(op, WriteOp::Delete { .. }));
+        let mut changes = self.shell.backend.changes();
+        let reply = match write::submit(self.shell, self.asked, op, operation).await? {
+            Ok(reply) if is_deletion => return Ok(Attempt::Done((reply, None))),
+            Ok(reply) => reply,
+            Err(WriteError::AlreadyExists(_) | WriteError::Conflict(_) | WriteError::NotFound(_)) => {
+                return Ok(Attempt::LostRace);
+            }
+            Err(error) => return Err(refused_otherwise(&error)),
+        };
+        let is_newer = |it: &Arc<Rendered>| it.key.as_ref() == Some(&reply.key) && Some(&it.heads) != before.as_ref();
+        let written = async {
+            if !reply.changed {
+                return None;
+            }
+            loop {
+                match changes.recv().await {
+                    Ok(batch) => match batch.iter().find(|change| change.object == *object) {
+                        Some(change) if change.new.as_ref().is_some_and(is_newer) => return change.new.clone(),
+                        Some(change) if change.new.is_none() && change.old.as_ref().is_some_and(is_newer) => break,
+                        _ => {}
+                    },
+                    Err(RecvError::Lagged(_) | RecvError::Closed) => break,
+                }
+            }
+            None
+        };
+        let shown = match timeout(SHOWN_WAIT, written).await {
+            Ok(Some(shown)) => Some(shown),
+            Ok(None) | Err(_) => self.shell.backend.get(object.clone()).await?,
+        };
+        let shown = match shown.filter(|it| it.key.as_ref() == Some(&reply.key)) {
+            Some(shown) => Some(self.view.show_even_missing(self.shell, &shown).await?),
+            None => None,
+        };
+        Ok(Attempt::Done((reply, shown)))
+    }
+
+    /// Earlier releases neither decide such writes nor know such owners.
+    async fn check_release(&self) -> Result<(), Status> {
+        if !self.served().is_definitions() || self.shell.backend.release().await? >= THIRD_RELEASE {
+            return Ok(());
+        }
+        let behind = self.shell.backend.outdated_members().await?;
+        let next = if behind.is_empty() { "try again".to_owned() } else { format!("upgrade {}", behind.join(", ")) };
+        Err(Status::unavailable(
+            format!("custom kinds need all nodes to have agreed on this release of skein; {next}"),
+            0,
+        ))
+    }
+}

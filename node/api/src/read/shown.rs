@@ -1,0 +1,143 @@
+//! What reads need to know of a resource, whether it is built in or defined.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use skein_crdt_state::Kind;
+use skein_kube::field_selector::FieldSelector;
+use skein_kube::negotiate::TableVersion;
+use skein_kube::resource::Resource;
+use skein_kube::selector::LabelSelector;
+use skein_kube::status::Status;
+use skein_kube::table::{self, IncludeObject};
+
+use crate::backend::Rendered;
+use crate::custom::View;
+use crate::routes::ApiRequest;
+use crate::shell::{Shell, now_ms};
+
+/// A resource in the version that a client asks for.
+#[derive(Debug, Clone)]
+pub(crate) enum Shown {
+    BuiltIn(&'static Resource),
+    Custom(View),
+}
+
+/// The objects that a client asked for.
+pub(super) struct Selector {
+    labels: LabelSelector,
+    fields: Fields,
+}
+
+enum Fields {
+    BuiltIn(FieldSelector),
+    Custom(View, skein_custom::FieldSelector),
+}
+
+impl Shown {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Shown::BuiltIn(resource) => resource.kind(),
+            Shown::Custom(view) => view.kind(),
+        }
+    }
+
+    pub(super) fn is_namespaced(&self) -> bool {
+        match self {
+            Shown::BuiltIn(resource) => resource.namespaced,
+            Shown::Custom(view) => view.served.definition().namespaced,
+        }
+    }
+
+    /// The `apiVersion`, the kind, and the kind of a list.
+    pub(super) fn names(&self) -> [String; 3] {
+        match self {
+            Shown::BuiltIn(it) => [it.api_version(), it.kind_name.to_owned(), format!("{}List", it.kind_name)],
+            Shown::Custom(view) => {
+                let names = &view.served.definition().names;
+                [view.served.api_version(), names.kind.clone(), names.list_kind.clone()]
+            }
+        }
+    }
+
+    /// A built-in object in this version, if that is not the stored one.
+    pub(super) fn converted(&self, object: &Value) -> Option<Value> {
+        match self {
+            Shown::BuiltIn(resource) => skein_kube::convert::from_stored(resource, object),
+            Shown::Custom(_) => None,
+        }
+    }
+
+    /// Custom objects in this version, which may take a webhook. Built-in ones stay as they are.
+    pub(crate) async fn prepared(
+        &self,
+        shell: &Shell,
+        objects: &[Arc<Rendered>],
+    ) -> Result<Vec<Arc<Rendered>>, Status> {
+        let Shown::Custom(view) = self else { return Ok(objects.to_vec()) };
+        objects.iter().try_for_each(|object| view.check_present(&object.value))?;
+        let mut values: Vec<Value> = objects.iter().map(|object| (*object.value).clone()).collect();
+        view.show_all(shell, &mut values).await?;
+        let with = |(object, value): (&Arc<Rendered>, Value)| {
+            Arc::new(Rendered { value: Arc::new(value), ..(**object).clone() })
+        };
+        Ok(objects.iter().zip(values).map(with).collect())
+    }
+
+    pub(super) fn table(
+        &self,
+        objects: &[&Value],
+        include: IncludeObject,
+        columns: bool,
+        version: TableVersion,
+    ) -> Value {
+        match self {
+            Shown::BuiltIn(resource) => table::render(resource, objects, include, columns, version, now_ms()),
+            Shown::Custom(view) => view.served.table(objects, include, columns, version, now_ms()),
+        }
+    }
+}
+
+impl Selector {
+    pub(super) fn of(asked: &ApiRequest<'_>, shown: &Shown) -> Result<Self, Status> {
+        let labels = LabelSelector::parse(asked.query.get("labelSelector").unwrap_or_default());
+        let fields = match shown {
+            Shown::BuiltIn(_) => asked.fields.clone().map(Fields::BuiltIn),
+            Shown::Custom(view) => {
+                let parsed =
+                    skein_custom::FieldSelector::parse(&view.served, asked.query.get("fieldSelector").unwrap_or(""));
+                parsed.map(|fields| Fields::Custom(view.clone(), fields))
+            }
+        };
+        Ok(Selector {
+            labels: labels.map_err(|error| Status::bad_request(error.to_string()))?,
+            fields: fields.map_err(|error| Status::bad_request(error.to_string()))?,
+        })
+    }
+
+    /// The only name that it selects.
+    pub(super) fn name(&self) -> Option<&str> {
+        match &self.fields {
+            Fields::BuiltIn(fields) => fields.name(),
+            Fields::Custom(_, fields) => fields.name(),
+        }
+    }
+
+    /// Whether it reads fields that only a [prepared](Shown::prepared) object has.
+    pub(super) fn needs_prepared(&self) -> bool {
+        matches!(&self.fields, Fields::Custom(_, fields) if !fields.is_empty())
+    }
+
+    /// Whether it selects an object, as far as can be said before that is prepared.
+    pub(super) fn may_select(&self, object: &Value) -> bool {
+        self.labels.matches(&object["metadata"]["labels"])
+            && match &self.fields {
+                Fields::BuiltIn(fields) => fields.matches(object),
+                Fields::Custom(view, _) => view.has(object),
+            }
+    }
+
+    pub(super) fn selects(&self, object: &Value) -> bool {
+        self.may_select(object) && !matches!(&self.fields, Fields::Custom(_, fields) if !fields.matches(object))
+    }
+}
