@@ -96,11 +96,15 @@ pub enum Bug {
     CopiesAtAnySite,
     /// A node that roams stays a voter.
     LaptopKeepsVote,
+    /// A settlement of concurrent bodies records nothing of what it drops.
+    SettlesSilently,
+    /// The merge of concurrent bodies is stored though admission has refused it.
+    MergeSkipsAdmission,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 43] = [
+    pub const ALL: [Bug; 45] = [
         Bug::VoteBeforeDisk,
         Bug::DeletionForgotten,
         Bug::PromiseBeforeDisk,
@@ -144,6 +148,8 @@ impl Bug {
         Bug::SiteNotWaitedFor,
         Bug::CopiesAtAnySite,
         Bug::LaptopKeepsVote,
+        Bug::SettlesSilently,
+        Bug::MergeSkipsAdmission,
     ];
 }
 

@@ -24,6 +24,7 @@ mod compacted;
 mod components;
 mod conditional;
 mod cron_jobs;
+mod custom;
 mod daemon_sets;
 mod deleted;
 mod durable;
@@ -210,6 +211,7 @@ pub fn look(world: &mut World) -> Option<Violation> {
         ("removed", taken_back),
         ("bounds", bounds::check(world)),
         ("observers", observers::check(world)),
+        ("custom_shown", custom::check_shown(world)),
     ];
     found.into_iter().find_map(|(check, what)| violation(world, check, what))
 }
@@ -222,7 +224,7 @@ pub fn unsettled(world: &World) -> Option<Violation> {
 }
 
 fn convergence(world: &World) -> Option<Violation> {
-    let checks: [(&'static str, Check); 15] = [
+    let checks: [(&'static str, Check); 16] = [
         ("agreement", agreement::check),
         ("sealed", sealed::check),
         ("leader", leader::check),
@@ -238,6 +240,7 @@ fn convergence(world: &World) -> Option<Violation> {
         ("linked", sites::check_links),
         ("sites", sites::check_sites),
         ("laptops", sites::check_laptops),
+        ("custom_settled", custom::check_settled),
     ];
     checks.iter().find_map(|(check, ask)| violation(world, check, ask(world)))
 }
@@ -245,7 +248,7 @@ fn convergence(world: &World) -> Option<Violation> {
 /// What must hold once all is settled.
 #[must_use]
 pub fn broken(world: &World) -> Option<Violation> {
-    let checks: [(&'static str, Check); 7] = [
+    let checks: [(&'static str, Check); 8] = [
         ("acknowledged", acknowledged::check),
         ("compacted", compacted::check),
         ("latest", latest::check),
@@ -253,6 +256,7 @@ pub fn broken(world: &World) -> Option<Violation> {
         ("removed", removed::check),
         ("locks", locks::check),
         ("conditional", conditional::check),
+        ("custom_edits", custom::check_edits),
     ];
     convergence(world).or_else(|| checks.iter().find_map(|(check, ask)| violation(world, check, ask(world))))
 }

@@ -62,6 +62,9 @@ pub struct Knobs {
     pub kinds: Kinds,
     /// Whether machines keep copies, and users run a StatefulSet on replicated volumes.
     pub volumes: bool,
+    /// The mean time between what users of custom objects do, in milliseconds; 0: there are none. No seed draws it. It needs
+    /// `upgrades=false`.
+    pub custom_every_ms: u64,
     /// After how many changes nodes compact an object.
     pub compact_after: usize,
     /// After how many deletions a leader writes a floor, while Deployments keep no old ReplicaSets; 0: both as in a daemon.
@@ -249,6 +252,7 @@ impl Knobs {
             site_fault_every_ms: of_sites.random_range(6_000..12_000),
             kinds: Kinds::All,
             volumes: true,
+            custom_every_ms: 0,
             compact_after: COMPACT_AFTER[rng.random_range(0..COMPACT_AFTER.len())],
             fold_after: rng.random_range(0..3),
             burst_permille: 100,

@@ -184,6 +184,10 @@ impl Runner<'_> {
         if world.knobs.candidate_every_ms > 0 {
             world.after(1_500, Event::Candidate);
         }
+        if world.knobs.custom_every_ms > 0 {
+            world.after(2_500, Event::CustomUser);
+            world.after(3_000, Event::Settle);
+        }
         if world.knobs.rotate_every_ms > 0 {
             world.after(2_000_000, Event::Rotate);
         }

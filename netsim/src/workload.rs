@@ -9,6 +9,7 @@ use skein_model::request::{Durability, RequestId, WriteOp, WriteRequest};
 use crate::world::{Event, World};
 
 mod candidates;
+pub mod custom;
 pub mod kinds;
 mod manifests;
 mod services;
@@ -33,6 +34,7 @@ const RACE_EVERY: u32 = 4;
 #[derive(Debug, Default)]
 pub struct Workload {
     next: RequestId,
+    pub(crate) custom: custom::Records,
 }
 
 impl Workload {

@@ -93,6 +93,10 @@ pub enum Event {
     Worker,
     /// A user acts on replicated volumes.
     VolumeUser,
+    /// A user acts on a custom object.
+    CustomUser,
+    /// Daemons settle custom objects that have concurrent bodies.
+    Settle,
     /// The copies of replicated volumes take a step.
     Copies,
     /// A container runs to completion.
@@ -130,6 +134,8 @@ pub struct RandomStreams {
     pub volumes: Rng,
     /// Faults of sites.
     pub sites: Rng,
+    /// Users of custom objects.
+    pub custom: Rng,
     /// Container runtime latency.
     pub engines: Rng,
     /// How long disks take.
@@ -152,6 +158,7 @@ impl RandomStreams {
             absences: stream(21),
             volumes: stream(22),
             sites: stream(23),
+            custom: stream(24),
             engines: stream(14),
             disks: stream(15),
             nodes: stream(16),
@@ -393,6 +400,8 @@ impl World {
             Event::User => Workload::act(self),
             Event::Worker => workload::kinds::work(self),
             Event::VolumeUser => workload::volumes::act(self),
+            Event::CustomUser => workload::custom::act(self),
+            Event::Settle => workload::custom::settle(self),
             Event::Copies => self.step_copies(),
             Event::Done { host, power, id } => self.done(host, power, &id),
             Event::Candidate => workload::compete(self),

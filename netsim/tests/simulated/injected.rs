@@ -52,7 +52,7 @@ const REMOVALS: [&str; 5] =
 const SPACED_REMOVALS: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
-const INJECTED: [Injected; 43] = [
+const INJECTED: [Injected; 45] = [
     Injected {
         bug: Bug::VoteBeforeDisk,
         knobs: &["crash_every_ms=900", "tenure_ms=1500", "disk_us=300000", "busy_ms=20000"],
@@ -253,7 +253,13 @@ const INJECTED: [Injected; 43] = [
         checks: &["laptops"],
         seed: 0,
     },
+    Injected { bug: Bug::SettlesSilently, knobs: &CUSTOM, checks: &["custom_edits"], seed: 0 },
+    Injected { bug: Bug::MergeSkipsAdmission, knobs: &CUSTOM, checks: &["custom_shown"], seed: 0 },
 ];
+
+/// Custom objects alone, which both sides of many partitions edit a few times each.
+const CUSTOM: [&str; 5] =
+    ["custom_every_ms=120", "user_every_ms=0", "partition_every_ms=3000", "remove_every_ms=0", "busy_ms=60000"];
 
 /// Replicated volumes alone, whose hosts lose their daemons, their power and their network. Disks are damaged and nodes removed too, which
 /// must not excuse the bugs.

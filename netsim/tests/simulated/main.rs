@@ -5,6 +5,7 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 mod addresses;
+mod custom;
 mod detect;
 mod injected;
 mod machines;
