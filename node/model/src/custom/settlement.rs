@@ -105,6 +105,7 @@ impl Settlement<'_> {
     /// # Errors
     /// When not even the winner can be stored with the record of what is lost.
     pub fn edits(&self, verdict: Result<Value, String>) -> Result<(Vec<Edit>, bool), StoreError> {
+        let verdict = if injected::is(Bug::MergeSkipsAdmission) { Ok(self.merged.clone()) } else { verdict };
         let accepted = verdict.and_then(|admitted| {
             // Admission may prune a field that a loser has set.
             let dropped = differences(&admitted, &self.merged).into_iter().filter(|it| it.lost.is_some());
