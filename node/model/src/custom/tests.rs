@@ -176,14 +176,12 @@ fn no_overwritten_value_returns_silently_and_no_generation_falls() {
                 let generation = object["metadata"]["generation"].as_u64().unwrap();
                 assert!(generation >= std::mem::replace(before, generation), "seed {seed}");
                 // The winner may keep a value that a loser has overwritten, but then with a report.
-                let mut values = object["spec"].as_object().unwrap().values();
-                let is_back = values.any(|value| overwritten.contains(value));
-                assert!(!is_back || !lost(store).is_empty(), "seed {seed}: {object}");
+                let conflicts = conflicts(store, store.object(&key()).unwrap());
+                for value in object["spec"].as_object().unwrap().values().filter(|it| overwritten.contains(it)) {
+                    let text = value.to_string();
+                    assert!(conflicts.iter().any(|it| it.kept.value == text), "seed {seed}: {value} is back");
+                }
             }
-            overwritten.iter_mut().for_each(|values| {
-                values.sort_by_key(Value::as_u64);
-                values.dedup();
-            });
         }
     }
 }
