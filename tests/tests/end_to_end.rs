@@ -41,6 +41,7 @@ mod manifests;
 mod merge_conflict;
 mod network;
 mod notify;
+mod operators;
 mod page;
 mod pod_accounts;
 mod pure_crates;
