@@ -12,6 +12,9 @@ pub(crate) const NAMESPACE: &str = "Namespace";
 pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
 pub(crate) const VOLUME: &str = "PersistentVolume";
 pub(crate) const SERVICE: &str = "Service";
+const DEFINITION: &str = "CustomResourceDefinition.apiextensions.k8s.io";
+/// The rank of what judges or diverts requests. It would refuse the restore's writes until its server runs.
+pub(crate) const LAST_RANK: u8 = 7;
 
 /// Kinds that describe machines or moments, or whose data no backup holds.
 const LEFT_OUT: [&str; 6] = ["ControllerRevision", "Event", "Lease", "Node", "VolumeSnapshot", "VolumeSnapshotContent"];
@@ -35,6 +38,12 @@ pub struct Object {
     /// The name of the node that had such a claim's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// The kind of a custom object or a definition, with its group: a custom `Service` is not the built-in one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub custom_kind: Option<String>,
+    /// What a custom object has under `/status`. It may be the only record of a database's primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<Value>,
     /// Its uid now. Not stored.
     #[serde(skip)]
     pub uid: String,
@@ -89,6 +98,8 @@ impl Object {
             managers: Vec::new(),
             had_data: None,
             node: None,
+            custom_kind: None,
+            status: None,
             uid: metadata["uid"].as_str()?.to_owned(),
             is_bound,
             is_lost,
@@ -96,10 +107,29 @@ impl Object {
         })
     }
 
-    /// Its kind, such as `Deployment`.
+    /// Makes an object of a custom object or a definition. `has_status`: its kind has `/status`. `None`: it is left out.
+    #[must_use]
+    pub fn of_custom(plural: &str, shown: &Value, has_status: bool) -> Option<Self> {
+        let kind = with_group(shown)?;
+        let mut value = shown.clone();
+        let kept = ["annotations", "finalizers", "labels", "ownerReferences"];
+        value.get_mut("metadata")?.as_object_mut()?.retain(|field, _| kept.contains(&field.as_str()));
+        let status = if has_status { value.as_object_mut()?.remove("status") } else { None };
+        // Under its full kind, no rule for a built-in kind of the same name applies.
+        let head = json!({"apiVersion": shown["apiVersion"], "kind": kind, "metadata": shown["metadata"]});
+        let mut object = Object::of(plural, value, &head)?;
+        object.value["kind"] = shown["kind"].clone();
+        object.managers = shown["metadata"]["managedFields"].as_array().map_or_else(Vec::new, Vec::clone);
+        // A definition's status is derived.
+        object.status = status.filter(|_| kind != DEFINITION);
+        object.custom_kind = Some(kind);
+        Some(object)
+    }
+
+    /// Its kind, such as `Deployment`, or `Widget.example.com` for a custom one.
     #[must_use]
     pub fn kind(&self) -> &str {
-        self.value["kind"].as_str().unwrap_or_default()
+        self.custom_kind.as_deref().or_else(|| self.value["kind"].as_str()).unwrap_or_default()
     }
 
     /// Its namespace; empty if it has none.
@@ -143,7 +173,7 @@ impl Object {
     /// Its turn in a restore, lowest first.
     pub(crate) fn rank(&self) -> u8 {
         match self.kind() {
-            NAMESPACE => 0,
+            NAMESPACE | DEFINITION => 0,
             // One of them lists the revoked users, who must not get their roles back for a moment.
             "ConfigMap" => 1,
             CLAIM => 3,
@@ -153,9 +183,20 @@ impl Object {
             kind if WORKLOADS.contains(&kind) => 5,
             // They would refuse or change what is older than they are.
             "LimitRange" | "ResourceQuota" => 6,
+            "APIService"
+            | "MutatingWebhookConfiguration"
+            | "ValidatingAdmissionPolicy"
+            | "ValidatingAdmissionPolicyBinding"
+            | "ValidatingWebhookConfiguration" => LAST_RANK,
             _ => 2,
         }
     }
+}
+
+/// The kind of an object or an owner reference with its group, if it has one.
+pub(crate) fn with_group(value: &Value) -> Option<String> {
+    let (group, _) = value["apiVersion"].as_str()?.split_once('/')?;
+    Some(format!("{}.{group}", value["kind"].as_str()?))
 }
 
 /// Whether restoring it would repeat finished work, or offer a released volume's data to a new claim.
@@ -209,6 +250,28 @@ mod tests {
     fn shown(kind: &str, status: &Value) -> Value {
         let metadata = json!({"name": "a b", "namespace": "shop", "uid": kind});
         json!({"apiVersion": "batch/v1", "kind": kind, "metadata": metadata, "status": status})
+    }
+
+    #[test]
+    fn a_custom_object_keeps_its_status_and_is_not_taken_for_a_built_in_kind() {
+        let mut job = shown("Job", &json!({"conditions": [{"type": "Complete", "status": "True"}]}));
+        job["apiVersion"] = "example.com/v1".into();
+        let object = Object::of_custom("jobs", &job, true).unwrap();
+        assert_eq!((object.kind(), object.is_workload()), ("Job.example.com", false));
+        assert_eq!(object.status.as_ref(), Some(&job["status"]));
+        let metadata = json!({"name": "a b", "namespace": "shop"});
+        assert_eq!(object.value, json!({"apiVersion": "example.com/v1", "kind": "Job", "metadata": metadata}));
+        assert_eq!(Object::of_custom("jobs", &job, false).unwrap().value["status"], job["status"]);
+    }
+
+    #[test]
+    fn definitions_return_first_and_webhooks_last() {
+        let mut definition = shown("CustomResourceDefinition", &json!({}));
+        definition["apiVersion"] = "apiextensions.k8s.io/v1".into();
+        let definition = Object::of_custom("customresourcedefinitions", &definition, true).unwrap();
+        assert_eq!((definition.rank(), definition.status), (0, None));
+        let webhook = Object::of("any", json!({}), &shown("ValidatingWebhookConfiguration", &Value::Null)).unwrap();
+        assert_eq!(webhook.rank(), LAST_RANK);
     }
 
     #[test]

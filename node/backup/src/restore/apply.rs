@@ -12,7 +12,7 @@ use super::plan::{Plan, Step, without_owners};
 use crate::cluster::{Cluster, Form, Refusal, Report};
 use crate::error::{Error, Result, blocking};
 use crate::manifest::SavedVolume;
-use crate::objects::{CLAIM, Object, SERVICE, encode, remove};
+use crate::objects::{CLAIM, LAST_RANK, Object, SERVICE, encode, remove, with_group};
 
 /// How many objects of one rank are written at a time.
 const WRITES_AT_ONCE: usize = 16;
@@ -25,7 +25,27 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) async fn apply(restore: &Restore, cluster: &dyn Cluster, plan: &Plan<'_>, report: Report<'_>) -> Result<()> {
     let mut refused = Vec::new();
-    let ranks: Vec<&[Step<'_>]> = plan.steps.chunk_by(|a, b| a.object.rank() == b.object.rank()).collect();
+    // Owners and managers return before the webhooks too, which would judge those writes.
+    let (first, last) = plan.steps.split_at(plan.steps.partition_point(|step| step.object.rank() < LAST_RANK));
+    for steps in [first, last] {
+        apply_steps(restore, cluster, steps, report, &mut refused).await?;
+    }
+    if refused.is_empty() {
+        return Ok(());
+    }
+    let named: Vec<String> = refused.iter().take(MAX_REFUSALS_NAMED).map(Error::to_string).collect();
+    let (count, named) = (refused.len(), named.join(", "));
+    Err(Error::Other(format!("all was restored but for {count}: {named}; remove the cause and restore again")))
+}
+
+async fn apply_steps(
+    restore: &Restore,
+    cluster: &dyn Cluster,
+    all: &[Step<'_>],
+    report: Report<'_>,
+    refused: &mut Vec<Error>,
+) -> Result<()> {
+    let ranks: Vec<&[Step<'_>]> = all.chunk_by(|a, b| a.object.rank() == b.object.rank()).collect();
     for steps in ranks {
         if steps.iter().any(|step| step.object.kind() == CLAIM) {
             // A failure stops the restore here: workloads would start on empty volumes.
@@ -40,17 +60,12 @@ pub(super) async fn apply(restore: &Restore, cluster: &dyn Cluster, plan: &Plan<
             refused.extend(futures::future::join_all(writes).await.into_iter().filter_map(Result::err));
         }
     }
-    link_owners(cluster, plan, &mut refused).await?;
-    for steps in plan.steps.chunks(WRITES_AT_ONCE) {
+    link_owners(cluster, all, refused).await?;
+    for steps in all.chunks(WRITES_AT_ONCE) {
         let writes: Vec<_> = steps.iter().map(|step| return_fields(cluster, &step.object, report)).collect();
         futures::future::join_all(writes).await;
     }
-    if refused.is_empty() {
-        return Ok(());
-    }
-    let named: Vec<String> = refused.iter().take(MAX_REFUSALS_NAMED).map(Error::to_string).collect();
-    let (count, named) = (refused.len(), named.join(", "));
-    Err(Error::Other(format!("all was restored but for {count}: {named}; remove the cause and restore again")))
+    Ok(())
 }
 
 async fn call(
@@ -85,6 +100,10 @@ async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Re
     // A derived object, such as a built-in role or the account `default`, is overridden by an update.
     if let Err(Refusal { code: 409, .. }) = written {
         written = call(cluster, "PUT", &object.path(), &value).await;
+    }
+    // The status of an object that still exists is newer than the backup's.
+    if let (true, Some(status)) = (written.is_ok() && !step.exists, &object.status) {
+        written = call(cluster, "PATCH", &format!("{}/status", object.path()), &json!({"status": status})).await;
     }
     written.map(drop).map_err(|refusal| Error::other(refusal).about(object.title()))
 }
@@ -121,8 +140,8 @@ fn give_up_allocation(service: &mut Value, message: &str) -> bool {
 }
 
 /// Gives the restored objects their owners back, under the uids that those have now.
-async fn link_owners(cluster: &dyn Cluster, plan: &Plan<'_>, refused: &mut Vec<Error>) -> Result<()> {
-    let owned: Vec<&Object> = plan.steps.iter().map(|step| &step.object).filter(|of| !of.owners().is_empty()).collect();
+async fn link_owners(cluster: &dyn Cluster, steps: &[Step<'_>], refused: &mut Vec<Error>) -> Result<()> {
+    let owned: Vec<&Object> = steps.iter().map(|step| &step.object).filter(|of| !of.owners().is_empty()).collect();
     if owned.is_empty() {
         return Ok(());
     }
@@ -132,9 +151,13 @@ async fn link_owners(cluster: &dyn Cluster, plan: &Plan<'_>, refused: &mut Vec<E
     for object in owned {
         let link = |owner: &Value| {
             let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
-            let uid = uids.get(&(kind, object.namespace(), name)).or_else(|| uids.get(&(kind, "", name)))?;
+            let find = |kind: &str| {
+                let found = uids.get(&(kind, object.namespace(), name)).or_else(|| uids.get(&(kind, "", name)));
+                found.map(|uid| (*uid).to_owned())
+            };
+            let uid = with_group(owner).and_then(|custom| find(&custom)).or_else(|| find(kind))?;
             let mut owner = owner.clone();
-            owner["uid"] = (*uid).into();
+            owner["uid"] = uid.into();
             Some(owner)
         };
         let owners: Vec<Value> = object.owners().iter().filter_map(link).collect();

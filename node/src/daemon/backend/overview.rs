@@ -1,6 +1,6 @@
 //! Reads from the core what the cluster's status needs beyond objects: API addresses, checkups, backups, and conflicts as data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use skein_api::backend::Overview;
@@ -9,6 +9,7 @@ use skein_crdt_state::{Kind, layout};
 use skein_ingress::Problem;
 use skein_kube::resource::{EVENTS, SERVED};
 use skein_model::conflicts::{self, Conflict, Setting};
+use skein_model::custom;
 use skein_model::network::ingress::INGRESS_KIND;
 use skein_model::rendered::{ApiRef, rfc3339};
 use skein_web::status::{Backups, MAX_TROUBLES, MergedValue};
@@ -63,12 +64,25 @@ fn in_conflict(node: &Node) -> BTreeSet<ApiRef> {
         .projection()
         .list(&kind, None)
         .filter(|(_, event)| event.key.is_none() && event.value["reason"] == "MergeConflict");
+    let defined = custom::defined_kinds(node.store());
     let object = |about: &Value| {
+        if let Some(object) = custom_object(&defined, about) {
+            return Some(object);
+        }
         let resource = SERVED.iter().find(|resource| about["kind"] == resource.kind_name)?;
         let namespace = about["namespace"].as_str().filter(|_| resource.namespaced).unwrap_or_default();
         Some(ApiRef { kind: resource.kind(), namespace: namespace.into(), name: about["name"].as_str()?.into() })
     };
     events.filter_map(|(_, event)| object(&event.value["involvedObject"])).collect()
+}
+
+/// The custom object or definition that an event is about.
+fn custom_object(defined: &BTreeMap<Kind, Kind>, about: &Value) -> Option<ApiRef> {
+    let (group, _) = about["apiVersion"].as_str()?.split_once('/')?;
+    let shown = format!("{}.{group}", about["kind"].as_str()?);
+    let kind = defined.get(&Kind::new(shown.as_str()))?.clone();
+    let namespace = about["namespace"].as_str().unwrap_or_default();
+    Some(ApiRef { kind, namespace: namespace.into(), name: about["name"].as_str()?.into() })
 }
 
 fn values(node: &Node, conflict: &Conflict) -> Vec<MergedValue> {

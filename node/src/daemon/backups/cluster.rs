@@ -15,13 +15,14 @@ use skein_backup::objects::{Object, name_owners};
 use skein_backup::transfer::{self, Archive, Pause, Snapshot, Source};
 use skein_backup::{Candidate, Cluster, Error, Form, Import, Refusal, Result, State, Stream, Volume};
 use skein_core::node::Node;
-use skein_crdt_state::ObjectKey;
+use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::NodeId;
 use skein_kube::admission::storable;
 use skein_kube::apply::{Authored, owners};
 use skein_kube::resource::{
     self, CONFIG_MAPS, EVENTS, NAMESPACES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, Resource, SECRETS, SERVED,
 };
+use skein_model::custom::{DEFINITION_KIND, STATUS_VERSION};
 use skein_model::network::objects::range_of;
 use skein_model::objects::home::Home;
 use skein_model::objects::persistent_volume::PersistentVolume;
@@ -117,6 +118,46 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
         }
     }
     (state, all)
+}
+
+/// A definition or a custom object: its plural, how it is shown, and whether it has `/status`.
+type Custom = (String, Arc<Value>, bool);
+
+/// The definitions and their objects.
+fn capture_custom(node: &Node, warnings: &mut Vec<String>) -> Vec<Custom> {
+    let (store, projection, mut all) = (node.store(), node.projection(), Vec::new());
+    let is_complete =
+        |key: Option<&ObjectKey>| key.and_then(|key| store.object(key)).is_some_and(|object| store.is_complete(object));
+    let definitions = Kind::new(DEFINITION_KIND);
+    for (defined, definition) in projection.list(&definitions, None) {
+        let (name, spec) = (defined.name.to_string(), &definition.value["spec"]);
+        let Some(plural) = spec["names"]["plural"].as_str().filter(|_| is_complete(definition.key.as_ref())) else {
+            warnings.push(format!("the definition {name} and its objects are left out: this node lacks values of it"));
+            continue;
+        };
+        all.push(("customresourcedefinitions".to_owned(), definition.value.clone(), true));
+        let kind = Kind::new(name.as_str());
+        for (api_ref, shown) in projection.list(&kind, None) {
+            let title = format!("{name} {}/{}", api_ref.namespace, api_ref.name);
+            if !is_complete(shown.key.as_ref()) {
+                warnings.push(format!("{title} is left out: this node lacks values of it"));
+            } else if api_ref.namespace.is_empty() == (spec["scope"] == "Namespaced") {
+                warnings.push(format!("{title} is left out: it is dormant, since its definition has another scope"));
+            } else {
+                let version = shown.value["apiVersion"].as_str().and_then(|text| text.rsplit('/').next());
+                let stored =
+                    spec["versions"].as_array().into_iter().flatten().find(|of| of["name"].as_str() == version);
+                if !stored.is_some_and(|of| of["served"] == true) {
+                    warnings.push(format!("{title} cannot be restored: its version is not served; write it again"));
+                } else if shown.value["metadata"][STATUS_VERSION].is_string() {
+                    warnings.push(format!("{title}: its status is of another version, and is saved unconverted"));
+                }
+                let has_status = stored.is_some_and(|of| of["subresources"]["status"].is_object());
+                all.push((plural.to_owned(), shown.value.clone(), has_status));
+            }
+        }
+    }
+    all
 }
 
 /// An object as a backup holds it. Without `authored`, it was deleted a moment ago.
@@ -243,7 +284,12 @@ impl Cluster for Backups {
 
     fn state(&self) -> BoxFuture<'_, Result<State>> {
         async move {
-            let (mut state, stored) = self.daemon.ask(|node, _| capture(node)).await.map_err(Error::other)?;
+            let captured = self.daemon.ask(|node, _| {
+                let (mut state, stored) = capture(node);
+                let custom = capture_custom(node, &mut state.warnings);
+                (state, stored, custom)
+            });
+            let (mut state, stored, custom) = captured.await.map_err(Error::other)?;
             state.keys = String::from_utf8_lossy(&self.daemon.key_manager.identity().secrets().to_bytes()).into_owned();
             for (resource, name, fields, shown) in stored {
                 let known = self.daemon.authored(name).await.map_err(Error::other)?;
@@ -253,6 +299,9 @@ impl Cluster for Backups {
                 state.objects.extend(made.await.map_err(Error::other)?);
             }
             let complete = move || {
+                for (plural, shown, has_status) in custom {
+                    state.objects.extend(Object::of_custom(&plural, &shown, has_status));
+                }
                 name_owners(&mut state.objects);
                 state
             };
