@@ -11,6 +11,8 @@ use crate::slot::SLOT_KIND;
 
 /// The most conflicts reported per object.
 pub const MAX_CONFLICTS: usize = 32;
+/// The user who makes an object again after a deletion that had not seen it, and who settles concurrent bodies.
+pub const MERGE_USER: &str = "system:merge";
 /// The most losing values reported per field.
 const MAX_LOST: usize = 4;
 /// The longest reported excerpt of a value, in characters.

@@ -14,6 +14,7 @@ use skein_crdt_state::{ObjectKey, Operation};
 use skein_custom::Part;
 use skein_kube::admission::WriteOptions;
 use skein_kube::status::Status;
+use skein_model::conflicts::MERGE_USER;
 use skein_model::custom::{Stored, body_of};
 use skein_model::request::{WriteError, WriteOp};
 use tokio::time::{Instant, sleep};
@@ -26,8 +27,7 @@ use crate::routes::ApiRequest;
 use crate::shell::{Call, Shell};
 use crate::write;
 
-/// Who settles, and with which field manager.
-const USER: &str = "system:merge";
+/// The field manager of a settlement.
 const MANAGER: &str = "skein";
 /// How often the node is asked for unsettled objects.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -74,7 +74,7 @@ pub(super) fn settle<'a>(
     cannot_wait: bool,
 ) -> BoxFuture<'a, Result<bool, Status>> {
     Box::pin(async move {
-        let (key, call) = (stored.key(), Call::of_daemon(USER, MANAGER));
+        let (key, call) = (stored.key(), Call::of_daemon(MERGE_USER, MANAGER));
         let asked = ApiRequest { call: &call, query: Query::default(), accept: "", fields: Ok(Default::default()) };
         let (namespace, name) = (key.namespace().unwrap_or("").into(), key.name().into());
         let mut request = Request { shell, asked: &asked, view: view.clone(), namespace, name, part: Part::Whole };

@@ -3,6 +3,10 @@
 //! An object is deleted as a client would delete it, so it waits for its finalizers. An owner that is merely unknown counts as gone
 //! only if it would be stored here if it existed, and no member that might have it is out of reach.
 //!
+//! A tombstone is no proof just after a heal. One side may have created and deleted a name while the other created it too, with the same
+//! uid. That object is made again as the next incarnation, and its dependents are redirected to it. So the dependents of a custom object,
+//! which may be a database's claims, are not collected while a member may have returned with such an object.
+//!
 //! Objects whose key contains their owner are deleted with it and need none of this. But a slot's ReplicaSet can be missing without a
 //! deletion, if its only copy was on a damaged disk. Such slots belong to no workload and are collected here.
 
@@ -10,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Store};
+use skein_crdt_state::{Kind, Message, NameKey, ObjectKey, ObjectState, Store};
 use skein_gossip::{Instant, Now};
+use skein_model::conflicts::MERGE_USER;
 use skein_model::custom::{self, CLEANUP, DEFINITION_KIND};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::owner::OwnerReference;
@@ -31,6 +36,10 @@ use crate::controllers::WorkloadKind;
 
 /// How long an owner may be unknown before its dependents are collected: its creation may be on its way from a peer.
 const UNKNOWN_OWNER_GRACE: Duration = Duration::from_secs(30);
+/// How long after a member's return the tombstone of a custom object condemns no dependent: longer than a recreation takes.
+const RETURN_GRACE: Duration = Duration::from_secs(30);
+/// The same while a member is away, whose state can arrive a moment before it counts as reachable.
+const AWAY_GRACE: Duration = Duration::from_secs(5);
 /// How long a slot's ReplicaSet may be missing: it may be on its way from a peer. Shorter than any leader's tenure, since the next one
 /// begins to count again.
 const MISSING_SET_GRACE: Duration = Duration::from_secs(5);
@@ -79,6 +88,18 @@ fn is_known_dead(owner: &OwnerReference, store: &Store, dependent: &ObjectKey) -
     namespace.and_then(|namespace| owner.name_in(&namespace)).into_iter().chain(owner.name_at_root()).any(had_uid)
 }
 
+/// The uid of the object that a deleted owner was made again as, after a deletion that had not seen it.
+fn made_again(owner: &OwnerReference, store: &Store, dependent: &ObjectKey) -> Option<String> {
+    let owner = OwnerReference { kind: stored_kind(store, owner)?, ..owner.clone() };
+    let namespace = dependent.owner().and_then(|_| dependent.outermost(1));
+    let mut names = namespace.and_then(|namespace| owner.name_in(&namespace)).into_iter().chain(owner.name_at_root());
+    let object = store.object(&names.find_map(|name| store.current_incarnation(&name))?)?;
+    let mut births = object.births().filter_map(|birth| object.changes().get(&birth));
+    let is_recreated = births.any(|birth| Message::parse(&birth.message).user == MERGE_USER);
+    let uid = object.key().uid(&store.cluster()).to_string();
+    (is_recreated && uid != owner.uid).then_some(uid)
+}
+
 /// Whether an owner would be in the store if it existed.
 fn would_be_stored(store: &Store, owner: &OwnerReference) -> bool {
     let name = owner.kind.as_str();
@@ -99,6 +120,8 @@ pub(super) struct Dependents {
     marked: BTreeSet<ObjectKey>,
     /// Since when none of an object's owners is known.
     unknown_since: BTreeMap<ObjectKey, Instant>,
+    /// How many members were reachable at the last plan, and when that last rose.
+    reachable: Option<(usize, Instant)>,
     /// The slots whose ReplicaSet is missing, and since when it is.
     strays: BTreeMap<ObjectKey, Option<Instant>>,
     /// Notes that shorten a pod's grace period.
@@ -109,6 +132,7 @@ impl Dependents {
     /// Forgets since when owners are not known.
     pub(super) fn forget_unknown(&mut self) {
         self.unknown_since.clear();
+        self.reachable = None;
         self.strays.values_mut().for_each(|since| *since = None);
     }
 
@@ -212,6 +236,8 @@ pub(super) struct Found {
 /// Finds objects whose owners are all gone or terminating, and owners that are no longer blocked.
 pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &Changes, view: &View) -> Found {
     cache.dependents.refresh(store, changes);
+    let unchanged = cache.dependents.reachable.filter(|(before, _)| view.here <= *before);
+    cache.dependents.reachable = Some((view.here, unchanged.map_or(now.mono, |(_, rose)| rose)));
     let (mut strays, next) = cache.dependents.collectable(now.mono, view);
     strays.extend(cache.dependents.sooner.iter().filter(|note| !is_reported(store, note)).cloned());
     let orphans = strays.into_iter().map(|key| (key, DeletionStep::Delete)).collect();
@@ -290,7 +316,9 @@ fn by_owners(
     let (alive, cluster, now) = (live_uids(store, cache, view), store.cluster(), view.now.mono);
     let going: BTreeMap<Arc<str>, ObjectKey> =
         unblocked.iter().map(|key| (cache.uid(&cluster, key), key.clone())).collect();
-    let Dependents { owners, unknown_since, .. } = &mut cache.dependents;
+    let Dependents { owners, unknown_since, reachable, .. } = &mut cache.dependents;
+    // A single node has nobody who could return.
+    let calm_from = reachable.filter(|_| view.seen > 1).map_or(now, |(_, rose)| rose + RETURN_GRACE);
     for (key, owners) in owners {
         let Some(object) = store.object(key).filter(|object| store.is_live(key) && is_collected(object, view)) else {
             continue;
@@ -300,6 +328,10 @@ fn by_owners(
             going.contains_key(&*owner.uid) || (!is_alive(owner) && is_known_dead(owner, store, key))
         };
         let (gone, others): (Vec<&OwnerReference>, Vec<&OwnerReference>) = owners.iter().partition(is_gone);
+        if let Some((former, uid)) = gone.iter().find_map(|owner| Some((&owner.uid, made_again(owner, store, key)?))) {
+            found.orphans.push((key.clone(), DeletionStep::Edit(OwnerReference::redirect(object, former, &uid))));
+            continue;
+        }
         // Kubernetes cannot look up a namespaced owner for an object in no namespace, and keeps that object.
         if others.iter().any(|owner| is_alive(owner) || !would_be_stored(store, owner) || key.owner().is_none()) {
             unknown_since.remove(key);
@@ -311,7 +343,17 @@ fn by_owners(
         for owner in gone.iter().filter(|owner| owner.blocks).filter_map(|owner| going.get(&*owner.uid)) {
             unblocked.remove(owner);
         }
-        if view.here < view.seen {
+        let may_return = |owner: &&OwnerReference| {
+            !going.contains_key(&*owner.uid) && stored_kind(store, owner).is_some_and(|kind| custom::is_custom(&kind))
+        };
+        if others.is_empty() && gone.iter().any(may_return) {
+            let noticed = *unknown_since.entry(key.clone()).or_insert(now);
+            let due = calm_from.max(if view.here < view.seen { noticed + AWAY_GRACE } else { now });
+            if now < due {
+                found.next = Some(found.next.map_or(due, |next| next.min(due)));
+                continue;
+            }
+        } else if view.here < view.seen {
             unknown_since.insert(key.clone(), now);
         }
         let counts_from = *unknown_since.entry(key.clone()).or_insert(now) + UNKNOWN_OWNER_GRACE;

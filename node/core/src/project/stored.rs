@@ -47,7 +47,7 @@ impl Facts {
         }
         let has_generation = value.get("spec").is_some() || value.get("webhooks").is_some();
         if has_generation && key.kind().as_str() != skein_crdt_state::snapshot::KIND {
-            metadata.insert("generation".into(), generation(object).into());
+            metadata.insert("generation".into(), generation(object).max(1).into());
         }
         let (api_version, kind) = api_names(key.kind());
         if let Some(fields) = value.as_object_mut() {

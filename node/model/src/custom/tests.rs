@@ -167,7 +167,9 @@ fn no_overwritten_value_returns_silently_and_no_generation_falls() {
             if rng.random_bool(0.3) {
                 let [a, b] = &mut stores;
                 sync(a, b);
-                let mut all = overwritten.concat(); all.sort_by_key(Value::as_u64); all.dedup();
+                let mut all = overwritten.concat();
+                all.sort_by_key(Value::as_u64);
+                all.dedup();
                 overwritten = [all.clone(), all];
                 stores.iter_mut().for_each(|store| settle(store, rng.random_bool(0.8)));
             }

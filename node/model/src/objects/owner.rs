@@ -96,6 +96,24 @@ impl OwnerReference {
         paths.map(|path| Edit::unset(path)).collect()
     }
 
+    /// The edits that make an object name another incarnation of an owner.
+    #[must_use]
+    pub fn redirect(object: &ObjectState, former_uid: &str, uid: &str) -> Vec<Edit> {
+        let mut edits = Vec::new();
+        for (path, leaf) in object.leaves().iter().filter(|(path, _)| path.starts_with(OWNERS_LEAF)) {
+            match &leaf.value {
+                Scalar::Json(list) if list.contains(former_uid) => {
+                    edits.push(Edit::set(path, Scalar::Json(list.replace(former_uid, uid).into())));
+                }
+                value if path.contains(former_uid) => {
+                    edits.extend([Edit::unset(path), Edit::set(&path.replace(former_uid, uid), value.clone())]);
+                }
+                _ => {}
+            }
+        }
+        edits
+    }
+
     fn read(entry: &Value) -> Self {
         let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
         let is = |field: &str| entry.get(field).and_then(Value::as_bool).unwrap_or(false);
