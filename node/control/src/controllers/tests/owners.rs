@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
+use skein_model::custom;
 use skein_model::objects::owner::OwnerReference;
 use skein_model::objects::terminating::{Deletion, FOREGROUND, NAMESPACE_CONTENT, set_finalizers};
 use skein_model::rendered::controller;
@@ -13,6 +14,7 @@ use super::world::World;
 
 const HOLD: &str = "example.com/hold";
 const ROLE: &str = "ClusterRole.rbac.authorization.k8s.io";
+const WIDGETS: &str = "widgets.example.com";
 
 fn owned(world: &World, owners: &[&ObjectKey], finalizers: &[&str]) -> Value {
     let owners: Vec<Value> = owners.iter().map(|owner| controller(owner, &world.store.cluster())).collect();
@@ -146,4 +148,59 @@ fn an_unknown_owner_may_live_on_a_member_that_is_out_of_reach() {
         assert_eq!(world.store.is_live(&dependent), stays);
         world.find(&[1]);
     }
+}
+
+/// Defines the kind Widget, and returns the definition.
+fn define_widgets(world: &mut World) -> ObjectKey {
+    let key = ObjectKey::root(&Kind::new(custom::DEFINITION_KIND), WIDGETS, 1);
+    world.edit(&key, &[Edit::set("$kind", Scalar::str("Widget.example.com"))]);
+    key
+}
+
+/// A widget, and a Secret that it owns.
+fn widget_with_secret(world: &mut World, name: &str) -> (ObjectKey, ObjectKey) {
+    let widget = world.create_in(WIDGETS, name, &json!({"metadata": {"generateName": "w"}}));
+    let mut secret = owned(world, &[&widget], &[]);
+    secret["metadata"]["ownerReferences"][0]["kind"] = "Widget".into();
+    (widget, world.create_in("Secret", name, &secret))
+}
+
+#[test]
+fn after_a_heal_the_dependents_of_a_custom_object_wait_for_it_to_be_made_again() {
+    let mut world = World::new(2);
+    define_widgets(&mut world);
+    let [(again, kept), (gone, collected)] = ["a", "b"].map(|name| widget_with_secret(&mut world, name));
+    world.lose(&[1]);
+    world.settle();
+    world.find(&[1]);
+    for widget in [&again, &gone] {
+        world.delete(widget);
+    }
+    world.settle();
+    assert!(world.store.is_live(&kept) && world.store.is_live(&collected));
+    let next = world.store.next_incarnation(&again.name_key());
+    world.store.edit(world.now, &next, &[Edit::set("a", Scalar::Null)], "skein\tsystem:merge").unwrap();
+    for _ in 0..4 {
+        world.pass(Duration::from_secs(8));
+        world.settle();
+    }
+    assert!(world.store.is_live(&kept) && !world.store.is_live(&collected));
+    let owners = OwnerReference::list(world.store.object(&kept).unwrap());
+    assert_eq!(owners[0].uid, next.uid(&world.store.cluster()).to_string());
+}
+
+#[test]
+fn a_deleted_definition_waits_for_its_objects_and_leaves_those_that_it_had_not_seen() {
+    let mut world = World::new(1);
+    let definition = define_widgets(&mut world);
+    let [(plain, _), (held, _)] = ["a", "b"].map(|name| widget_with_secret(&mut world, name));
+    let finalizer = |name: &str| vec![Edit::set(&custom::finalizers::leaf(name), Scalar::Int(0))];
+    world.edit(&held, &finalizer(HOLD));
+    world.edit(&definition, &[grace::of_pod(0, 0), finalizer(custom::CLEANUP)].concat());
+    let (unseen, _) = widget_with_secret(&mut world, "c");
+    world.settle();
+    assert!(!world.store.is_live(&plain) && is_held(&world, &held) && world.store.is_live(&definition));
+    world.edit(&held, &[Edit::unset(&custom::finalizers::leaf(HOLD))]);
+    world.settle();
+    assert_eq!([&held, &definition, &unseen].map(|key| world.store.is_live(key)), [false, false, true]);
 }
