@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use skein_control::controllers::WorkloadKind;
 use skein_core::node::Node;
-use skein_crdt_state::{Message, ObjectKey, ObjectState};
+use skein_crdt_state::{Kind, Message, ObjectKey, ObjectState};
 use skein_gossip::{NodeId, Now};
-use skein_kube::resource::{self, PODS, Resource};
+use skein_kube::resource::{self, PODS};
 use skein_model::conflicts;
+use skein_model::custom::{DEFINITION_KIND, MISSING, Missing, is_custom};
 use skein_model::network::arp::ArpState;
 use skein_model::network::service::SERVICE_KIND;
 use skein_model::objects::NODE_KIND;
@@ -30,11 +32,19 @@ pub(super) fn why(
 ) -> Result<Vec<String>, String> {
     let (resource, name) = match named.split_once('/') {
         None => (&PODS, named),
-        Some((kind, name)) => (resource::called(kind).ok_or_else(|| format!("there is no kind \"{kind}\""))?, name),
+        Some((kind, name)) => match resource::called(kind) {
+            Some(resource) => (resource, name),
+            None => return of_custom(node, namespace, kind, name),
+        },
     };
     let namespace = if resource.namespaced { namespace } else { "" };
     let object = ApiRef { kind: resource.kind(), namespace: namespace.into(), name: name.into() };
-    let key = node.projection().get(&object).ok_or_else(|| missing(resource, namespace, name))?.key.clone();
+    let key = node
+        .projection()
+        .get(&object)
+        .ok_or_else(|| missing(resource.singular, resource.plural, namespace, name))?
+        .key
+        .clone();
     let key =
         key.ok_or_else(|| format!("the {} \"{name}\" is reported by a node and not stored", resource.singular))?;
     let mut sentences = Vec::new();
@@ -54,7 +64,7 @@ pub(super) fn why(
     let stored = |key: &ObjectKey| node.store().object(key).cloned();
     let disputes: Vec<String> = stored(&key).map(|object| disputes(node, &object)).unwrap_or_default();
     if *resource != PODS {
-        sentences.extend(stored(&key).map(|object| last_write(node, resource, &object)));
+        sentences.extend(stored(&key).map(|object| last_write(node, resource.singular, &object)));
     }
     sentences.extend(disputes);
     let owners = key.owner().into_iter().flat_map(|owner| owner.lineage().collect::<Vec<_>>());
@@ -64,6 +74,55 @@ pub(super) fn why(
         sentences.extend(disputes_of(node, &owner).map(|sentence| format!("Of its {of}: {sentence}")));
     }
     Ok(sentences)
+}
+
+/// Explains a custom object or a definition. A kind without a definition goes only by that definition's name.
+fn of_custom(node: &Node, namespace: &str, called: &str, name: &str) -> Result<Vec<String>, String> {
+    let (shown, definitions) = (node.projection(), Kind::new(DEFINITION_KIND));
+    let names = json!({"plural": "customresourcedefinitions", "kind": "CustomResourceDefinition", "shortNames": ["crd", "crds"]});
+    let defined = shown.list(&definitions, None).filter(|(_, it)| is_called(&it.value["spec"], called));
+    let (kind, namespaced) = match defined.min_by_key(|(_, it)| it.created_ms()) {
+        _ if is_called(&json!({"group": "apiextensions.k8s.io", "names": names}), called) => {
+            (definitions.clone(), Some(false))
+        }
+        Some((definition, it)) => (Kind::new(&definition.name), Some(it.value["spec"]["scope"] == "Namespaced")),
+        None => (Kind::new(called), None),
+    };
+    if !is_custom(&kind) || (namespaced.is_none() && node.store().count(&kind) == 0) {
+        return Err(format!("there is no kind \"{called}\""));
+    }
+    // An earlier definition of the other scope may have left it.
+    let places = if namespaced == Some(false) { ["", namespace] } else { [namespace, ""] };
+    let found = places
+        .into_iter()
+        .find_map(|place| shown.get(&ApiRef { kind: kind.clone(), namespace: place.into(), name: name.into() }));
+    let stored = found.and_then(|it| node.store().object(it.key.as_ref()?));
+    let (found, stored) = found.zip(stored).ok_or_else(|| missing(called, kind.as_str(), places[0], name))?;
+    let is_missing = |object: &Value| object["metadata"].get(MISSING).is_some();
+    let definition = shown.get(&ApiRef { kind: definitions.clone(), namespace: "".into(), name: kind.as_str().into() });
+    let mut sentences = Vec::new();
+    if definition.is_some_and(|it| is_missing(&it.value)) {
+        sentences.push(format!("Its definition cannot be read: {Missing}."));
+    } else if namespaced != Some(stored.key().namespace().is_some()) {
+        sentences
+            .push(format!("It is dormant: kept, but not served. It returns with a definition {kind} of its scope."));
+    }
+    if is_missing(&found.value) {
+        sentences.push(format!("It cannot be read: {Missing}."));
+    }
+    sentences.push(last_write(node, "object", stored));
+    sentences.extend(disputes_of(node, stored));
+    Ok(sentences)
+}
+
+/// Whether a definition's `spec` gives its kind this name, which may end with the group.
+fn is_called(spec: &Value, called: &str) -> bool {
+    let (name, group) = called.split_once('.').map_or((called, None), |(name, group)| (name, Some(group)));
+    let names = &spec["names"];
+    let short = names["shortNames"].as_array().into_iter().flatten();
+    let all = [&names["plural"], &names["singular"], &names["kind"]].into_iter().chain(short);
+    group.is_none_or(|group| spec["group"] == group)
+        && all.filter_map(Value::as_str).any(|it| it.eq_ignore_ascii_case(name))
 }
 
 /// How far the images of a pod or a workload are, on the nodes that are getting them.
@@ -143,9 +202,9 @@ fn disputes_of<'a>(node: &'a Node, object: &ObjectState) -> impl Iterator<Item =
 }
 
 /// Who wrote an object last.
-fn last_write(node: &Node, resource: &Resource, object: &Arc<ObjectState>) -> String {
+fn last_write(node: &Node, singular: &str, object: &Arc<ObjectState>) -> String {
     let newest = object.changes().values().max_by_key(|change| (change.stamp, change.id));
-    let Some(change) = newest else { return format!("Nothing is known of who wrote this {}.", resource.singular) };
+    let Some(change) = newest else { return format!("Nothing is known of who wrote this {singular}.") };
     let Message { manager, user, .. } = Message::parse(&change.message);
     let by = if user.is_empty() { "somebody" } else { user };
     let (at, when) = (name_of(node, &change.envelope.author()), rfc3339(change.stamp.millis()));
@@ -161,8 +220,7 @@ fn name_of(node: &Node, id: &NodeId) -> String {
     node.store().members().get(id).map_or_else(|| id.short(), |member| member.name.clone())
 }
 
-fn missing(resource: &Resource, namespace: &str, name: &str) -> String {
-    let (singular, plural) = (resource.singular, resource.plural);
+fn missing(singular: &str, plural: &str, namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
         return format!("there is no {singular} \"{name}\"; list them with: kubectl get {plural}");
     }
@@ -176,7 +234,24 @@ mod tests {
     use super::super::tests::founder;
     use super::*;
     use skein_core::node::Input;
-    use skein_crdt_state::Kind;
+
+    #[test]
+    fn a_custom_kind_is_known_by_all_its_names() {
+        let names = json!({"plural": "widgets", "singular": "gadget", "kind": "Widget", "shortNames": ["wd"]});
+        let spec = json!({"group": "example.com", "names": names});
+        for called in ["widgets.example.com", "widget.example.com", "widgets", "gadget", "Widget", "widget", "wd"] {
+            assert!(is_called(&spec, called), "{called}");
+        }
+        assert!(!is_called(&spec, "widgets.example.org") && !is_called(&spec, "wid"));
+    }
+
+    #[test]
+    fn an_unknown_kind_is_told_from_an_unknown_definition() {
+        let (node, _) = founder();
+        let error = |called: &str| of_custom(&node, "default", called, "x").unwrap_err();
+        assert_eq!(error("widgets.example.com"), "there is no kind \"widgets.example.com\"");
+        assert_eq!(error("crd"), format!("there is no crd \"x\"; list them with: kubectl get {DEFINITION_KIND}"));
+    }
 
     #[test]
     fn a_node_without_a_pod_network_reports_why() {
