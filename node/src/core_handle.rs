@@ -1,11 +1,12 @@
 //! The handle through which other tasks query the core and send it inputs, one at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use skein_core::node::{Input, Node};
-use skein_crdt_state::{Envelope, EpochId};
+use skein_crdt_state::{Envelope, EpochId, Kind};
 use skein_gossip::{NodeId, Now};
+use skein_model::custom::is_custom;
 use skein_model::rendered::ProjectedChange;
 use skein_model::request::{
     AdmissionError, AdmissionRequest, LeaveError, RequestId, RotateError, WriteError, WriteReply, WriteRequest,
@@ -49,6 +50,8 @@ pub struct CoreHandle {
     sender: mpsc::Sender<ToCore>,
     changes: broadcast::Sender<Arc<Vec<ProjectedChange>>>,
     waiters: Arc<Mutex<Waiters>>,
+    /// The custom kinds that have had objects. Those without a definition could otherwise be found only by reading all objects.
+    custom_kinds: Arc<Mutex<BTreeSet<Kind>>>,
 }
 
 #[derive(Default)]
@@ -62,7 +65,7 @@ impl CoreHandle {
     pub(crate) fn new() -> (Self, mpsc::Receiver<ToCore>) {
         let (sender, receiver) = mpsc::channel(MAX_WAITING);
         let (changes, _) = broadcast::channel(MAX_CHANGES_BEHIND);
-        (CoreHandle { sender, changes, waiters: Arc::default() }, receiver)
+        (CoreHandle { sender, changes, waiters: Arc::default(), custom_kinds: Arc::default() }, receiver)
     }
 
     /// Runs a function on the core's task and returns its result.
@@ -159,7 +162,23 @@ impl CoreHandle {
         let _ = self.sender.send(ToCore::Stop).await;
     }
 
+    /// Remembers those of these kinds that are custom.
+    pub(crate) fn note_kinds<'a>(&self, kinds: impl Iterator<Item = &'a Kind>) {
+        self.custom_kinds
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(kinds.filter(|kind| is_custom(kind)).cloned());
+    }
+
+    /// The custom kinds that have objects, that of definitions included.
+    pub(crate) fn custom_kinds(&self, node: &Node) -> Vec<Kind> {
+        let mut kinds = self.custom_kinds.lock().unwrap_or_else(PoisonError::into_inner);
+        kinds.retain(|kind| node.store().count(kind) > 0);
+        kinds.iter().cloned().collect()
+    }
+
     pub(crate) fn publish(&self, changes: Vec<ProjectedChange>) {
+        self.note_kinds(changes.iter().map(|change| &change.object.kind));
         // Irrelevant without a listener.
         let _ = self.changes.send(Arc::new(changes));
     }

@@ -145,6 +145,8 @@ pub struct Overview {
     pub api_addresses: BTreeMap<String, String>,
     /// Each field in conflict: its object, its path and its values.
     pub conflicts: Vec<(ApiRef, String, Vec<MergedValue>)>,
+    /// The custom kinds that have objects, with or without a definition; also that of definitions.
+    pub custom_kinds: Vec<Kind>,
     /// What is wrong with Ingresses on every node alike: the reason of its event, and its message.
     pub ingress_problems: Vec<(ApiRef, &'static str, String)>,
     /// The Ingresses that no other controller serves.

@@ -6,17 +6,21 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use skein_kube::authorize::{Policy, User};
+use skein_crdt_state::Kind;
+use skein_custom::{Catalog, Definition, Served};
+use skein_kube::authorize::{Action, Policy, User};
 use skein_kube::resource::{
     self, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, EVENTS, INGRESSES, JOBS, NAMESPACES, NODES,
     PERSISTENT_VOLUME_CLAIMS, PODS, REPLICA_SETS, REPLICATION_CONTROLLERS, Resource, SERVICES, STATEFUL_SETS,
 };
 use skein_kube::status::Status;
+use skein_model::custom::{DEFINITION_KIND, is_custom};
 use skein_web::status::{self, About, Facts, Leader, Merge};
 
 use super::access;
 use super::answer::{Answer, json_answer};
 use super::backend::{ApiRef, Backend, Overview, Stopped};
+use super::custom::{catalog, is_missing};
 use super::query::Query;
 use super::shell::{Call, Shell, now_ms};
 
@@ -54,13 +58,46 @@ impl Rights<'_> {
         let resource = resource::of_kind(&object.kind).filter(|resource| self.may_list(resource, &object.namespace))?;
         Some(about(resource, &object.namespace, &object.name))
     }
+
+    /// It needs no definition: a custom kind is stored as `PLURAL.GROUP`.
+    fn may_list_custom(&self, kind: &Kind, namespace: &str) -> bool {
+        let Some((resource, group)) = kind.as_str().split_once('.') else { return false };
+        let action = Action::Resource { verb: "list", group, resource, subresource: "", namespace, name: "" };
+        self.policy.allows(self.user, &action).is_some()
+    }
+
+    /// The custom object or definition, if it is served and visible.
+    fn see_custom(&self, catalog: &Catalog, object: &ApiRef) -> Option<About> {
+        let definition = definition_of(catalog, &object.kind)?;
+        self.may_list_custom(&object.kind, &object.namespace)
+            .then(|| about_custom(&definition, &object.namespace, &object.name))
+    }
+}
+
+/// The definition that serves a stored kind.
+fn definition_of(catalog: &Catalog, kind: &Kind) -> Option<Arc<Definition>> {
+    if kind.as_str() == DEFINITION_KIND {
+        return Some(Served::definitions().definition().clone());
+    }
+    catalog.established(kind.as_str()).cloned()
+}
+
+/// Its kind has the group, so that nobody takes a custom `Service` for the built-in one.
+fn about_custom(definition: &Definition, namespace: &str, name: &str) -> About {
+    let Definition { group, names, versions, .. } = definition;
+    let version = versions.iter().find(|version| version.served).unwrap_or(&versions[0]);
+    let path = path_of(&format!("/apis/{group}/{}", version.name), &names.plural, namespace, name);
+    About { kind: format!("{}.{group}", names.kind), namespace: namespace.to_owned(), name: name.to_owned(), path }
+}
+
+fn path_of(base: &str, plural: &str, namespace: &str, name: &str) -> String {
+    let place = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    format!("{base}{place}/{plural}/{}", utf8_percent_encode(name, ENCODED))
 }
 
 fn about(resource: &Resource, namespace: &str, name: &str) -> About {
     let root = if resource.group.is_empty() { "/api" } else { "/apis" };
-    let place = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
-    let segment = utf8_percent_encode(name, ENCODED);
-    let path = format!("{root}/{}{place}/{}/{segment}", resource.api_version(), resource.plural);
+    let path = path_of(&format!("{root}/{}", resource.api_version()), resource.plural, namespace, name);
     About { kind: resource.kind_name.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), path }
 }
 
@@ -98,8 +135,21 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
     if is_whole {
         add_objects(backend, &mut rights, &overview, &mut facts).await?;
         add_refused_writes(backend, &mut rights, &mut facts).await?;
-        for (object, field, values) in overview.conflicts {
-            facts.merges.extend(rights.see(&object).map(|about| Merge {
+        let definitions = catalog::now(shell).await?;
+        for kind in &overview.custom_kinds {
+            add_unserved(backend, &rights, &definitions.catalog, kind, &mut facts).await?;
+        }
+        for (object, field, mut values) in overview.conflicts {
+            let seen = if is_custom(&object.kind) {
+                // Custom kinds take no strategic merge patch.
+                for value in &mut values {
+                    value.patch = None;
+                }
+                rights.see_custom(&definitions.catalog, &object)
+            } else {
+                rights.see(&object)
+            };
+            facts.merges.extend(seen.map(|about| Merge {
                 id: format!("merge {} {field}", about.path),
                 about,
                 field,
@@ -149,6 +199,43 @@ async fn add_objects(
             facts.with_endpoints.insert((name_in(metadata)[0].to_owned(), service.to_owned()));
         }
     }
+    Ok(())
+}
+
+/// Counts the objects of a custom kind that are dormant, and those whose content is missing.
+async fn add_unserved(
+    backend: &dyn Backend,
+    rights: &Rights<'_>,
+    catalog: &Catalog,
+    kind: &Kind,
+    facts: &mut Facts,
+) -> Result<(), Stopped> {
+    let definition = definition_of(catalog, kind);
+    if definition.is_none() {
+        let its = ApiRef { kind: Kind::new(DEFINITION_KIND), namespace: "".into(), name: kind.as_str().into() };
+        // That is reported of the definition.
+        if backend.get(its).await?.is_some_and(|stored| is_missing(&stored.value)) {
+            return Ok(());
+        }
+    }
+    let objects = backend.list(kind.clone(), None).await?;
+    let mut visible: BTreeMap<&str, bool> = BTreeMap::new();
+    let (mut dormant, mut missing) = (0, None::<(About, usize)>);
+    for object in &objects {
+        let [namespace, name] = name_in(&object.value["metadata"]);
+        if !*visible.entry(namespace).or_insert_with(|| rights.may_list_custom(kind, namespace)) {
+            continue;
+        }
+        match definition.as_deref().filter(|definition| definition.namespaced != namespace.is_empty()) {
+            None => dormant += 1,
+            Some(definition) if is_missing(&object.value) => {
+                missing.get_or_insert_with(|| (about_custom(definition, namespace, name), 0)).1 += 1;
+            }
+            Some(_) => {}
+        }
+    }
+    facts.dormant.extend((dormant > 0).then(|| (kind.to_string(), dormant)));
+    facts.missing.extend(missing);
     Ok(())
 }
 

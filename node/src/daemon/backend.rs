@@ -252,8 +252,8 @@ impl Backend for Daemon {
     }
 
     fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {
-        let proxy = self.proxy.borrow().clone();
-        self.ask(move |node, _| overview::of(node, &proxy)).boxed()
+        let (proxy, core) = (self.proxy.borrow().clone(), self.core.clone());
+        self.ask(move |node, _| overview::of(node, &proxy, core.custom_kinds(node))).boxed()
     }
 
     fn notify(&self, shell: Arc<Shell>, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {

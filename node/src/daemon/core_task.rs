@@ -57,6 +57,7 @@ pub(crate) struct Shell {
 /// Runs the core until it is told to stop or all handles are gone.
 pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, mut shell: Shell) {
     node.handle(shell.clock.now(), Input::Fences(shell.clock.import(shell.runtime.fences())));
+    shell.handle.note_kinds(node.store().objects().map(|object| object.key().kind()));
     let mut held = Held::default();
     let mut writes = GroupCommit::default();
     let mut inputs = Vec::with_capacity(INPUTS_AT_ONCE);

@@ -2,6 +2,7 @@
 
 mod backups;
 mod checkup;
+mod custom;
 mod exposed;
 mod machines;
 mod merge;
@@ -63,6 +64,10 @@ pub struct Facts {
     pub objects: Vec<(About, Arc<Value>)>,
     /// Fields in conflict.
     pub merges: Vec<Merge>,
+    /// For each custom kind with objects that no definition serves: the name of the definition that would, and their number.
+    pub dormant: Vec<(String, usize)>,
+    /// For each custom kind with objects whose content has not arrived: the first, and their number.
+    pub missing: Vec<(About, usize)>,
     /// What is wrong with Ingresses on every machine alike: the reason of its event, and part of a sentence.
     pub ingress_problems: Vec<(About, &'static str, String)>,
     /// The Services that have endpoints, ready or not, by namespace and name.
@@ -260,6 +265,7 @@ impl Status {
         let workloads = workloads::of(&facts, &mut others);
         let volumes = troubles::volumes(&facts);
         others.extend(troubles::of_others(&facts, &volumes));
+        others.extend(custom::troubles(&facts));
         others.extend(visitors::troubles(&facts));
         others.extend(facts.backups.as_ref().and_then(|backups| backups.trouble(facts.now_ms)));
         others.extend(facts.failing_targets.iter().map(FailingTarget::trouble));

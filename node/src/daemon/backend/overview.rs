@@ -1,6 +1,6 @@
 //! Reads from the core what the cluster's status needs beyond objects: API addresses, checkups, backups, and conflicts as data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 use skein_api::backend::Overview;
@@ -18,7 +18,7 @@ use super::status_of;
 use crate::daemon::ingress::Report;
 use crate::daemon::{backups, checkup, notify};
 
-pub(super) fn of(node: &Node, proxy: &Report) -> Overview {
+pub(super) fn of(node: &Node, proxy: &Report, custom_kinds: Vec<Kind>) -> Overview {
     let members = node.store().members().iter().filter(|member| member.is_active());
     let addresses = members.filter_map(|member| {
         Some((node.projection().node_name(&member.id).to_string(), status_of(node, &member.id)?.api_address))
@@ -48,6 +48,7 @@ pub(super) fn of(node: &Node, proxy: &Report) -> Overview {
         name: node.projection().node_name(&node.me()).to_string(),
         api_addresses: addresses.collect(),
         conflicts: conflicts.take(MAX_TROUBLES).collect(),
+        custom_kinds,
         ingress_problems: problems.collect(),
         served_ingresses: node.served_ingresses().into_iter().map(|(_, name, _)| name).collect(),
         checkups: checkups.collect(),
@@ -64,9 +65,8 @@ fn in_conflict(node: &Node) -> BTreeSet<ApiRef> {
         .projection()
         .list(&kind, None)
         .filter(|(_, event)| event.key.is_none() && event.value["reason"] == "MergeConflict");
-    let defined = custom::defined_kinds(node.store());
     let object = |about: &Value| {
-        if let Some(object) = custom_object(&defined, about) {
+        if let Some(object) = custom_object(node, about) {
             return Some(object);
         }
         let resource = SERVED.iter().find(|resource| about["kind"] == resource.kind_name)?;
@@ -77,12 +77,14 @@ fn in_conflict(node: &Node) -> BTreeSet<ApiRef> {
 }
 
 /// The custom object or definition that an event is about.
-fn custom_object(defined: &BTreeMap<Kind, Kind>, about: &Value) -> Option<ApiRef> {
+fn custom_object(node: &Node, about: &Value) -> Option<ApiRef> {
     let (group, _) = about["apiVersion"].as_str()?.split_once('/')?;
     let shown = format!("{}.{group}", about["kind"].as_str()?);
-    let kind = defined.get(&Kind::new(shown.as_str()))?.clone();
+    let kind = custom::stored_kind(node.store(), &Kind::new(&shown))?;
     let namespace = about["namespace"].as_str().unwrap_or_default();
-    Some(ApiRef { kind, namespace: namespace.into(), name: about["name"].as_str()?.into() })
+    let object = ApiRef { kind, namespace: namespace.into(), name: about["name"].as_str()?.into() };
+    // A definition of a built-in kind has no objects.
+    node.projection().get(&object).is_some().then_some(object)
 }
 
 fn values(node: &Node, conflict: &Conflict) -> Vec<MergedValue> {

@@ -1,0 +1,58 @@
+//! Custom objects that clients cannot read. Each kind is one trouble, since it may have thousands.
+
+use super::words::count;
+use super::{About, Facts, Level, Trouble};
+
+pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
+    let dormant = facts.dormant.iter().map(|(kind, number)| of_dormant(kind, *number));
+    let missing = facts.missing.iter().map(|(first, number)| of_missing(first, *number, &facts.machine));
+    dormant.chain(missing).collect()
+}
+
+fn of_dormant(kind: &str, number: usize) -> Trouble {
+    Trouble {
+        id: format!("dormant {kind}"),
+        level: Level::Warning,
+        title: format!("The kind {kind} has {}.", count(number, "dormant object")),
+        detail: "Such objects are kept but not served: no established definition has that name and their scope."
+            .to_owned(),
+        advice: "Apply such a CustomResourceDefinition, and they return. To be rid of them, delete it after that."
+            .to_owned(),
+        ..Trouble::default()
+    }
+}
+
+fn of_missing(first: &About, number: usize, machine: &str) -> Trouble {
+    let kind = &first.kind;
+    Trouble {
+        id: format!("missing {kind}"),
+        level: Level::Error,
+        about: Some(first.clone()),
+        title: format!("{machine} lacks the content of {} of the kind {kind}.", count(number, "object")),
+        detail: format!("Reading {} fails, and so do lists with it.", first.title()),
+        advice: "Connect the machine that it was written at, or delete it.".to_owned(),
+        command: first.why(),
+        ..Trouble::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_that_cannot_be_read_are_one_trouble_for_each_kind() {
+        let first = About {
+            kind: "Gadget.example.com".into(),
+            namespace: "shop".into(),
+            name: "a".into(),
+            path: String::new(),
+        };
+        let (dormant, missing) = (vec![("widgets.example.com".to_owned(), 3)], vec![(first, 1)]);
+        let found = troubles(&Facts { machine: "h1".into(), dormant, missing, ..Facts::default() });
+        assert_eq!(found.len(), 2);
+        assert_eq!(found[0].title, "The kind widgets.example.com has 3 dormant objects.");
+        assert_eq!(found[1].title, "h1 lacks the content of 1 object of the kind Gadget.example.com.");
+        assert_eq!(found[1].command, "skein why gadget.example.com/a -n shop");
+    }
+}
