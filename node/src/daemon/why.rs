@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn an_unknown_kind_is_told_from_an_unknown_definition() {
         let (node, _) = founder();
-        let error = |called: &str| of_custom(&node, "default", called, "x").unwrap_err();
+        let error = |called: &str| of_custom(&node, "default", called, "x").expect_err("nothing is defined");
         assert_eq!(error("widgets.example.com"), "there is no kind \"widgets.example.com\"");
         assert_eq!(error("crd"), format!("there is no crd \"x\"; list them with: kubectl get {DEFINITION_KIND}"));
     }
