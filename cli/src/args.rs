@@ -13,6 +13,7 @@ use crate::units;
 
 pub(crate) mod backup;
 pub(crate) mod compose;
+pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod look;
 pub(crate) mod notify;
@@ -56,6 +57,16 @@ pub(crate) enum Verb {
     Exec(look::ExecFlags),
     /// Show the processor time and memory that machines and pods use
     Top(look::TopFlags),
+    /// List who changed what, one line for each command
+    History(history::HistoryFlags),
+    /// Show who wrote each field of an object, where and when
+    Blame(history::BlameFlags),
+    /// Show what differs from some time ago
+    Diff(history::DiffFlags),
+    /// Take back your last command, or another: a deletion, a wrong apply, a scale
+    Undo(history::UndoFlags),
+    /// List the deleted objects and data that can be brought back, or empty the trash
+    Trash(history::TrashFlags),
     /// Check this machine, before or after it joins, and say what mends each finding
     Doctor {
         /// Machines to try besides this node's peers, as HOST or HOST:PORT
@@ -231,6 +242,9 @@ pub(crate) struct DaemonFlags {
     #[arg(long, env = "SKEIN_ROAMS", hide_env_values = true, value_name = "BOOL")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     pub(crate) roams: Option<bool>,
+    /// For how many days this machine keeps deleted objects; 0 keeps neither them nor the data of claims [default: 7]
+    #[arg(long, env = "SKEIN_TRASH_DAYS", hide_env_values = true, value_name = "DAYS")]
+    pub(crate) trash_days: Option<u32>,
     /// How much to log to stderr: error, warn, info, debug, trace [default: info]
     #[arg(long, env = "SKEIN_LOG", hide_env_values = true, value_name = "LEVEL")]
     pub(crate) log: Option<String>,

@@ -9,8 +9,8 @@ mod session;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::{Duration, SystemTime};
 
 use futures::stream::BoxStream;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
@@ -348,7 +348,9 @@ impl Client {
     /// A request with the headers that all have.
     fn request(&self) -> hyper::http::request::Builder {
         let request = self.remote().map_or_else(Request::builder, Remote::request);
-        request.header(header::HOST, "skein").header(header::USER_AGENT, "skein")
+        // All that one command writes is one operation in the history.
+        static SESSION: LazyLock<String> = LazyLock::new(|| format!("{}-{:?}", std::process::id(), SystemTime::now()));
+        request.header(header::HOST, "skein").header(header::USER_AGENT, "skein").header("kubectl-session", &*SESSION)
     }
 
     async fn connect(&self) -> Result<Box<dyn Stream>, ClientError> {

@@ -22,7 +22,7 @@ pub(crate) const ROOT_DATA_DIR: &str = "/var/lib/skein";
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
 /// The keys allowed in the file.
-const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, name, site, roams, log, seal-key, passphrase-file, devices";
+const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, name, site, roams, trash-days, log, seal-key, passphrase-file, devices";
 /// The environment variable for the passphrase.
 const PASSPHRASE: &str = "SKEIN_PASSPHRASE";
 /// The variables for the flags of the same names.
@@ -78,6 +78,7 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         name: flags.name.or(file.name),
         site: flags.site.or(file.site),
         roams: flags.roams.or(file.roams),
+        trash_days: flags.trash_days.or(file.trash_days),
         devices: file.devices,
         join: None,
         discard: false,
@@ -196,6 +197,7 @@ struct FileSettings {
     name: Option<String>,
     site: Option<String>,
     roams: Option<bool>,
+    trash_days: Option<u32>,
     devices: DeviceSettings,
     log: Option<String>,
     seal_key: Option<PathBuf>,
@@ -237,6 +239,10 @@ impl FileSettings {
             "pod-range" => self.pod_range = Some(text(value, "a range such as \"10.32.0.0/12\"")?.parse()?),
             "name" => self.name = Some(units::node_name(text(value, "a name such as \"node-1\"")?)?),
             "site" => self.site = Some(units::site_name(text(value, "a name such as \"home\"")?)?),
+            "trash-days" => {
+                let days = value.as_integer().and_then(|days| u32::try_from(days).ok());
+                self.trash_days = Some(days.ok_or_else(|| expected("a number of days", value))?);
+            }
             "roams" => self.roams = Some(value.as_bool().ok_or_else(|| expected("true or false", value))?),
             "devices" => {
                 let read = value.clone().try_into::<DeviceSettings>();
@@ -301,7 +307,7 @@ mod tests {
     fn every_setting_can_be_in_the_file() {
         let text = "listen = \"[::]:1\"\napi = \"0.0.0.0:2\"\nadvertise = [\"192.0.2.1:3\"]\nruntime = \"docker\"\n\
                     docker-host = \"unix:///d.sock\"\npod-range = \"10.32.0.0/12\"\nname = \"n\"\nlog = \"warn\"\n\
-                    site = \"home\"\nroams = true\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n\
+                    site = \"home\"\nroams = true\ntrash-days = 1\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n\
                     devices = { nvidia-shares = 4, named = { coral = { paths = [\"/dev/apex_0\"] } } }\n";
         let settings = read(text).unwrap();
         assert_eq!(settings.advertise, ["192.0.2.1:3".parse().unwrap()]);

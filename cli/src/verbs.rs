@@ -22,6 +22,7 @@ mod daemon;
 mod doctor;
 mod exec;
 mod get;
+mod history;
 mod image;
 mod invite;
 mod join;
@@ -35,12 +36,13 @@ mod seal;
 mod service;
 pub(crate) mod status;
 mod top;
+mod undo;
 mod volume;
 
 /// How long the daemon's background tasks may take to finish.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// What people try, and kubectl does.
-const KUBECTLS: [&str; 26] = [
+const KUBECTLS: [&str; 25] = [
     "annotate",
     "apply",
     "attach",
@@ -52,7 +54,6 @@ const KUBECTLS: [&str; 26] = [
     "debug",
     "delete",
     "describe",
-    "diff",
     "drain",
     "edit",
     "events",
@@ -85,6 +86,11 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Logs(flags) => run_single_threaded(logs::logs(of(&flags.source)?, flags)),
         Verb::Exec(flags) => run_single_threaded(exec::exec(of(&flags.source)?, flags)),
         Verb::Top(flags) => run_single_threaded(top::top(of(&flags.source)?, flags)),
+        Verb::History(flags) => run_single_threaded(history::history(of(&flags.common.source)?, flags)),
+        Verb::Blame(flags) => run_single_threaded(history::blame(of(&flags.common.source)?, flags)),
+        Verb::Diff(flags) => run_single_threaded(history::diff(of(&flags.common.source)?, flags)),
+        Verb::Undo(flags) => run_single_threaded(undo::run(of(&flags.common.source)?, flags)),
+        Verb::Trash(flags) => run_single_threaded(history::trash(of(&flags.common.source)?, flags)),
         Verb::Doctor { peers } => run_single_threaded(doctor::run(peers, data_dir)),
         Verb::Service(ServiceVerb::Install(flags)) => run_daemon(service::install(*flags, data_dir)),
         Verb::Service(ServiceVerb::Uninstall(flags)) => run_daemon(service::uninstall(flags, data_dir)),

@@ -163,6 +163,13 @@ impl IncarnationTable {
             .map(|(name, incarnations)| (name, incarnations.deleted))
     }
 
+    /// When an incarnation or an owner of it was deleted, if that tombstone is here.
+    pub(crate) fn deleted_at(&self, key: &ObjectKey) -> Option<Hlc> {
+        let own =
+            |link: ObjectKey| self.names.get(&link.name_key()).filter(|known| known.deleted == link.incarnation());
+        key.lineage().filter_map(own).map(|known| known.deleted_at).min()
+    }
+
     /// A name's deletion number and tombstone.
     #[must_use]
     pub fn deletion(&self, name: &NameKey) -> Option<(u32, &Arc<Envelope>)> {

@@ -49,11 +49,14 @@ pub struct Message<'a> {
     pub decided: Option<u64>,
     /// The change holds the whole object and replaces earlier decisions; see [`snapshot`](crate::snapshot). Decided writes only.
     pub snapshot: bool,
+    /// Names the command that a person's write belongs to; empty for other writes. Releases 1 and 2 ignore it.
+    pub session: &'a str,
 }
 
 impl<'a> Message<'a> {
     /// Whether a controller or an agent made the change, not a client.
-    pub(crate) fn is_by_skein(&self) -> bool {
+    #[must_use]
+    pub fn is_by_skein(&self) -> bool {
         matches!(self.user, "system:leader" | "system:node")
     }
 
@@ -64,8 +67,8 @@ impl<'a> Message<'a> {
         let (manager, user) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         let operation = if parts.next() == Some(APPLY) { Operation::Apply } else { Operation::Update };
         let decided = parts.next().and_then(|term| u64::from_str_radix(term, 16).ok());
-        let snapshot = decided.is_some() && parts.next() == Some(SNAPSHOT);
-        Message { manager, user, operation, decided, snapshot }
+        let snapshot = parts.next() == Some(SNAPSHOT) && decided.is_some();
+        Message { manager, user, operation, decided, snapshot, session: parts.next().unwrap_or("") }
     }
 }
 
@@ -73,7 +76,13 @@ impl fmt::Display for Message<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A tab would be read as the end of the name.
         let name = |text: &str, most: usize| text.replace('\t', " ").chars().take(most).collect::<String>();
-        write!(f, "{}\t{}", name(self.manager, MAX_MANAGER_CHARS), name(self.user, MAX_USER_CHARS))?;
+        let (manager, user) = (name(self.manager, MAX_MANAGER_CHARS), name(self.user, MAX_USER_CHARS));
+        write!(f, "{manager}\t{user}")?;
+        let length = manager.chars().count() + user.chars().count() + self.session.len();
+        if !self.session.is_empty() && !self.snapshot && length < MAX_MANAGER_CHARS + MAX_USER_CHARS {
+            let term = self.decided.map_or_else(String::new, |term| format!("{term:x}"));
+            return write!(f, "\t{}\t{term}\t\t{}", self.operation.as_str(), self.session);
+        }
         match (self.operation, self.decided) {
             (Operation::Update, None) => Ok(()),
             (Operation::Apply, None) => write!(f, "\t{APPLY}"),
@@ -92,7 +101,8 @@ mod tests {
     fn a_message_of_before_there_were_operations_is_an_update() {
         let message = Message::parse("kubectl\talice");
         let (decided, snapshot) = (None, false);
-        let expected = Message { manager: "kubectl", user: "alice", operation: Operation::Update, decided, snapshot };
+        let expected =
+            Message { manager: "kubectl", user: "alice", operation: Operation::Update, decided, snapshot, session: "" };
         assert_eq!(message, expected);
         assert_eq!(Message::parse("").manager, "");
     }
@@ -101,12 +111,14 @@ mod tests {
         #[test]
         fn a_message_is_read_as_it_was_meant(
             manager in "\\PC{0,128}", user in "\\PC{0,100}", applied in any::<bool>(), decided in any::<Option<u64>>(), snapshot in any::<bool>(),
+            session in "[0-9a-f]{0,24}",
         ) {
             let operation = if applied { Operation::Apply } else { Operation::Update };
             let snapshot = snapshot && decided.is_some();
-            let message = Message { manager: &manager, user: &user, operation, decided, snapshot };
+            let message = Message { manager: &manager, user: &user, operation, decided, snapshot, session: &session };
             let text = message.to_string();
-            prop_assert_eq!(Message::parse(&text), message);
+            let has_room = !snapshot && manager.chars().count() + user.chars().count() + session.len() < 228;
+            prop_assert_eq!(Message::parse(&text), Message { session: if has_room { &session } else { "" }, ..message });
             prop_assert!(text.chars().count() <= 256);
         }
     }

@@ -20,7 +20,7 @@ mod compacted;
 mod history;
 mod merge;
 
-pub use history::FieldEdit;
+pub use history::{FORGOTTEN, FieldEdit, PastChange, field_edits};
 
 /// A field's value, its origin, and any concurrent values.
 #[derive(Debug, Clone, PartialEq)]

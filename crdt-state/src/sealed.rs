@@ -137,6 +137,12 @@ impl Sealed {
         cipher.decrypt(XNonce::from_slice(&self.nonce), payload).map_err(|_| SealError::Broken)
     }
 
+    /// Its length.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// The epoch it is sealed under.
     #[must_use]
     pub fn epoch(&self) -> EpochId {

@@ -38,6 +38,7 @@ pub mod tables;
 mod unseen;
 
 pub use clock::MAX_CLOCK_AHEAD_MS;
+pub use deletion::{DELETION_NOTE, Removed};
 pub use folding::FOLD_AFTER;
 pub use receive::Received;
 pub use restore::Damaged;
@@ -157,6 +158,8 @@ pub struct Store {
     drained: u64,
     /// Creations that were concurrent with a deletion, for the caller to recreate.
     unseen: Vec<Unseen>,
+    /// What was removed since the last drain, for the caller's trash. `None`: it has none.
+    removed: Option<Vec<Removed>>,
     lost_changes: restore::LostChanges,
     /// The time and status of the last report signed with this node's key by an unknown run.
     foreign: Option<(Hlc, Arc<[u8]>)>,
@@ -194,6 +197,7 @@ impl Store {
             changed: BTreeSet::new(),
             drained: 0,
             unseen: Vec::new(),
+            removed: None,
             lost_changes: restore::LostChanges::default(),
             foreign: None,
             awaited: unseen::Awaited::default(),

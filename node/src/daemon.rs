@@ -97,6 +97,8 @@ pub struct DaemonConfig {
     pub site: Option<String>,
     /// Whether the node roams; by default it does once it has slept.
     pub roams: Option<bool>,
+    /// For how many days it keeps deleted objects; seven by default.
+    pub trash_days: Option<u32>,
     /// Which devices it offers to pods.
     pub devices: DeviceSettings,
     /// The join token. Without one, a cluster is created or resumed.

@@ -92,7 +92,7 @@ impl ObjectState {
         self.seen_by_checkpoint().and_then(|seen| seen.get(actor)).is_some_and(|last| (1..=*last).contains(&sequence))
     }
 
-    /// The checkpoint of this state, with its last `recent` changes.
+    /// The checkpoint of this state, with its last `recent` changes and as many by people.
     pub(crate) fn to_checkpoint(&self, recent: usize) -> Checkpoint {
         let mut live: BTreeMap<WriteId, BTreeSet<u64>> = BTreeMap::new();
         for value in self.leaves.values().flat_map(super::Leaf::contenders) {
@@ -106,11 +106,13 @@ impl ObjectState {
         let oldest_and_newest = stamps.clone().min().into_iter().chain(stamps.max()).map(|(_, id)| id);
         let mut needed: BTreeSet<WriteId> = self.last.values().map(|last| last.id).collect();
         needed.extend(live.keys().copied().chain(self.births()).chain(decided.into_values()).chain(oldest_and_newest));
+        let for_undo = self.changes_for_undo(recent);
         let mut actors: BTreeMap<Vec<u8>, Actor> = BTreeMap::new();
         for (age, change) in in_order.iter().rev().enumerate() {
             let role = match change.id {
                 id if self.heads.contains(&id) => Role::Head,
                 id if needed.contains(&id) => Role::Needed,
+                id if for_undo.contains(&id) => Role::Recent,
                 _ if age < recent && self.newest.millis().saturating_sub(change.stamp.millis()) <= RECENT_MS => {
                     Role::Recent
                 }

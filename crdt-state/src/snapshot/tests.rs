@@ -13,7 +13,7 @@ fn key() -> ObjectKey {
 }
 
 fn message(manager: &str, term: u64, snapshot: bool) -> String {
-    Message { manager, user: "u", operation: Operation::Update, decided: Some(term), snapshot }.to_string()
+    Message { manager, user: "u", operation: Operation::Update, decided: Some(term), snapshot, session: "" }.to_string()
 }
 
 fn renew(store: &mut Store, now: Now, term: u64, who: &str) -> Vec<Arc<crate::Envelope>> {

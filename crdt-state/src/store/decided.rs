@@ -99,8 +99,15 @@ mod tests {
     }
 
     fn decided(term: u64) -> String {
-        Message { manager: "m", user: "u", operation: Operation::Update, decided: Some(term), snapshot: false }
-            .to_string()
+        Message {
+            manager: "m",
+            user: "u",
+            operation: Operation::Update,
+            decided: Some(term),
+            snapshot: false,
+            session: "",
+        }
+        .to_string()
     }
 
     fn lease() -> NameKey {

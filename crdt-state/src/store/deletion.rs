@@ -1,22 +1,57 @@
 //! Writing and applying tombstones, and removing the objects that they end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_gossip::{NodeId, Now};
 
 use super::{Item, Opened, Received, Record, Store, StoreChange, change_row, tables, unseen};
-use crate::{Body, Envelope, Hlc, NameKey, ObjectKey, WriteId, checkpoint};
+use crate::blob::BlobId;
+use crate::{Body, Edit, Envelope, Hlc, NameKey, ObjectKey, ObjectState, Scalar, WriteId, checkpoint};
+
+/// The hidden field that is written just before a deletion. A tombstone names no user, and that change does.
+pub const DELETION_NOTE: &str = "$deleted";
+
+/// The last state of an object that was deleted.
+#[derive(Debug)]
+pub struct Removed {
+    /// The object.
+    pub object: Arc<ObjectState>,
+    /// Its external values.
+    pub external_values: BTreeMap<BlobId, Arc<str>>,
+    /// When it was deleted; `None` if only a later incarnation says that it was.
+    pub deleted_at: Option<Hlc>,
+}
 
 impl Store {
     /// Deletes an object and all that it owns. `None` if it is already deleted.
     pub fn delete(&mut self, now: Now, key: &ObjectKey) -> Option<Arc<Envelope>> {
+        self.delete_having_seen(now, key, Vec::new())
+    }
+
+    /// Like [`Store::delete`], but first writes [`DELETION_NOTE`] with this message. Returns the envelopes, the tombstone last.
+    pub fn delete_as(&mut self, now: Now, key: &ObjectKey, message: &str) -> Vec<Arc<Envelope>> {
+        let Some(heads) = self.objects.get(key).map(|object| object.heads().to_vec()) else { return Vec::new() };
+        let note = Edit::set(DELETION_NOTE, Scalar::Int(now.wall_ms.cast_signed()));
+        // An object that takes no further field can still be deleted.
+        let noted = self.edit(now, key, &[note], message).into_iter().flatten();
+        // A peer that gets only the tombstone has not lost an edit.
+        noted.chain(self.delete_having_seen(now, key, heads)).collect()
+    }
+
+    /// Takes the objects that were removed since the last call. Only the first call makes the store collect them.
+    pub fn drain_removed(&mut self) -> Vec<Removed> {
+        std::mem::take(self.removed.get_or_insert_default())
+    }
+
+    fn delete_having_seen(&mut self, now: Now, key: &ObjectKey, mut seen: Vec<WriteId>) -> Option<Arc<Envelope>> {
         if !self.incarnations.is_live(key) {
             return None;
         }
         let stamp = self.tick(now);
-        let seen = self.objects.get(key).map(|object| object.heads().iter().copied().chain(object.births()).collect());
-        let seen = seen.unwrap_or_default();
+        if let Some(object) = self.objects.get(key) {
+            seen.extend(object.heads().iter().copied().chain(object.births()));
+        }
         let body = Body::Deletion { name: key.name_key(), incarnation: key.incarnation(), stamp, seen };
         Some(self.publish(now, body))
     }
@@ -67,6 +102,10 @@ impl Store {
             candidates.map(|(key, _)| key).filter(|key| !self.incarnations.is_live(key)).cloned().collect();
         for key in &over {
             let Some(last) = self.remove_object(key) else { continue };
+            if let Some(removed) = &mut self.removed {
+                let (object, external_values) = (last.object.clone(), last.external_values.clone());
+                removed.push(Removed { object, external_values, deleted_at: self.incarnations.deleted_at(key) });
+            }
             match deleter {
                 _ if key.name_key() != *name => {}
                 Some((incarnation, by, seen)) if key.incarnation() == incarnation => self.on_deleted(last, by, seen),

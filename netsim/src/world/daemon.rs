@@ -109,6 +109,7 @@ impl World {
             built_in: Vec::new(),
             merge_cache: self.merge_cache.clone(),
             serves_api: false,
+            trash_days: skein_history::trash::DEFAULT_DAYS,
             tenure: Duration::from_millis(self.knobs.tenure_ms),
             injected: self.knobs.injected,
         }

@@ -93,6 +93,9 @@ impl Default for TokenRequest {
 /// When there is no such verb, it is not for the network, or it failed.
 pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let verb = call.path().strip_prefix("/skein/v1/").ok_or_else(Status::no_such_resource)?;
+    if let Some(answer) = Box::pin(crate::history::serve(shell, call, verb)).await? {
+        return Ok(answer);
+    }
     let posted =
         matches!(verb, "backups" | "revoke-token" | "leave" | "notify" | "remove" | "rotate" | "users" | "revoke");
     let private = posted || matches!(verb, "tokens" | "invitations" | "kubeconfig");

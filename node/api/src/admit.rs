@@ -71,7 +71,7 @@ fn warn(warnings: Vec<String>) {
     }
 }
 
-fn is_own(call: &Call) -> bool {
+pub(crate) fn is_own(call: &Call) -> bool {
     match call.origin {
         Origin::Socket => call.header(OWN_REQUEST_HEADER).is_some(),
         Origin::Peer(_) => true,

@@ -187,6 +187,9 @@ pub type Known = (Arc<Rendered>, Authored);
 /// A custom object as it is shown, and as it is stored.
 pub type Custom = (Arc<Rendered>, Stored);
 
+/// This node's objects and trash, and the peers to ask for more of the trash, with their names.
+pub type Past = (skein_history::Snapshot, Vec<(NodeId, String)>);
+
 /// A log's chunks, until the container exits or the reader disconnects.
 pub type LogStream = BoxStream<'static, std::io::Result<Bytes>>;
 
@@ -242,6 +245,17 @@ pub trait Backend: LogSource + UsageSource {
     /// The custom objects with concurrent bodies that this node coordinates.
     fn unsettled(&self) -> BoxFuture<'_, Result<Vec<Stored>, Stopped>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
+    /// What the history is read from.
+    fn history(&self) -> BoxFuture<'_, Result<Option<Past>, Stopped>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
+    /// The key that an object in a namespace would get if it were created now; `None` without that namespace.
+    fn next_key(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<ObjectKey>, Stopped>> {
+        drop(object);
+        Box::pin(std::future::ready(Ok(None)))
     }
 
     /// The names of the members that run an earlier release than this node.

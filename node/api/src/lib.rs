@@ -23,6 +23,7 @@ pub mod events;
 mod evict;
 mod exposure;
 pub mod health;
+pub mod history;
 pub mod hub;
 pub mod invitation;
 mod limits;

@@ -43,7 +43,7 @@ use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
 use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
-use super::{admin, admit, health, page, proxy, registry, routes};
+use super::{admin, admit, health, history, page, proxy, registry, routes};
 use crate::metrics::Metrics;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
@@ -110,6 +110,9 @@ pub struct Shell {
     pub(super) discovered: Discovered,
     pub(super) definitions: Cache<Definitions>,
     pub(super) previous_definitions: Previous,
+    /// The operations that may still go on.
+    pub(super) operations: Mutex<skein_history::Sessions>,
+    pub(super) history_turn: tokio::sync::Mutex<()>,
     started: Instant,
 }
 
@@ -228,6 +231,8 @@ impl Shell {
             session_tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
             refusal_log: Mutex::default(),
+            operations: Mutex::default(),
+            history_turn: tokio::sync::Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -280,7 +285,8 @@ impl Shell {
         request: Request<Body>,
         line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
-        let limit = if registry::is_its(request.uri().path()) { registry::REQUEST_LIMIT } else { REQUEST_LIMIT };
+        let is_long = registry::is_its(request.uri().path()) || request.uri().path() == history::UNDO_PATH;
+        let limit = if is_long { registry::REQUEST_LIMIT } else { REQUEST_LIMIT };
         let work = AssertUnwindSafe(self.admitted(origin, certificate, request, line)).catch_unwind();
         match tokio::time::timeout(limit, work).await {
             Ok(Ok(result)) => result,

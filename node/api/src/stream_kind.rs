@@ -46,6 +46,8 @@ kinds! {
     Volume: "backup-volume ", 2;
     /// Runs a backup or a restore. A node serves it to itself, and to no peer.
     BackupJob: r#"{"backupJob":{}}"#, 2;
+    /// Asks a peer for the deleted objects that it keeps.
+    Trash: "deleted-objects", 3;
     /// Brings a restored folder to the node that is to keep it.
     Restore: "restore-volume ", 3;
     /// Carries the pod network's sealed packets to a far peer that no UDP reaches.

@@ -61,6 +61,7 @@ mod sites;
 mod spread;
 mod start;
 mod token;
+mod trash;
 mod twin;
 mod wait;
 mod wiring;
@@ -102,6 +103,7 @@ pub struct Node {
     rng: Rng,
     timers: Timers<Wait>,
     store: Store,
+    trash: skein_history::Trash,
     membership: Membership,
     election: Election,
     agent: Agent,

@@ -45,7 +45,8 @@ pub const MAX_DEPTH: usize = 100;
 const DEFINITION_KIND_SHOWN: &str = "CustomResourceDefinition.apiextensions.k8s.io";
 /// The longest value that is kept in the document, in bytes. Longer ones are external, and so leave nothing in its history.
 const MAX_INLINE_BYTES: usize = 4096;
-const BODY: &str = "$body";
+/// The leaf with the body.
+pub const BODY: &str = "$body";
 const STATUS: &str = "$status";
 /// `managedFields`: the entries of the subresource `status`, and all others.
 const STATUS_OWNERS: &str = "$owners.status";
@@ -331,6 +332,12 @@ impl Stored {
     fn parsed<T: for<'a> Deserialize<'a>>(&self, path: &str) -> Result<Option<T>, Missing> {
         self.leaves.get(path).map(|value| parse(text(value))).transpose()
     }
+}
+
+/// The body that a value of [`BODY`] holds, then its predecessors as far as it remembers them and each had only one.
+#[must_use]
+pub fn line_of_bodies(text: &str) -> Vec<Value> {
+    Body::read(Some(text)).map_or_else(|Missing| Vec::new(), Body::into_line)
 }
 
 /// An object's body.

@@ -35,8 +35,17 @@ pub struct WriteRequest {
     pub manager: String,
     /// How the tool writes.
     pub operation: Operation,
-    /// Drawn by the client or the API: a retry with the same id is the same request.
+    /// Drawn by the client or the API: a retry with the same id is the same request. A tab and the [session](Self::session) may follow;
+    /// released nodes read this type, so it cannot have another field.
     pub request_id: String,
+}
+
+impl WriteRequest {
+    /// Names the command that a person's write belongs to; empty for other writes.
+    #[must_use]
+    pub fn session(&self) -> &str {
+        self.request_id.split_once('\t').map_or("", |(_, session)| session)
+    }
 }
 
 /// A write's operation.

@@ -358,6 +358,7 @@ fn node_config(
         ca_certificate: entry.epochs.authorities(api::shell::now_ms()),
         keyring: entry.epochs.keyring(),
         tenure: TENURE,
+        trash_days: config.trash_days.unwrap_or(skein_history::trash::DEFAULT_DAYS),
         injected: config.injected,
         name,
     })

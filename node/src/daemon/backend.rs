@@ -147,6 +147,19 @@ impl Backend for Daemon {
         self.ask(|node, _| node.unsettled()).boxed()
     }
 
+    fn history(&self) -> BoxFuture<'_, Result<Option<skein_api::backend::Past>, Stopped>> {
+        self.ask(|node, now| Some((node.history(now), peers::with_trash(node)))).boxed()
+    }
+
+    fn next_key(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<ObjectKey>, Stopped>> {
+        self.ask(move |node, _| {
+            let namespace = skein_crdt_state::NameKey::root(&Kind::new("Namespace"), &object.namespace);
+            let namespace = node.store().current_incarnation(&namespace)?;
+            Some(node.store().next_incarnation(&namespace.name_of_child(&object.kind, &object.name)))
+        })
+        .boxed()
+    }
+
     fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
         self.ask(|node, _| node.outdated_members()).boxed()
     }

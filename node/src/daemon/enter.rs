@@ -160,6 +160,7 @@ mod tests {
                 name: Some(name.to_owned()),
                 site: None,
                 roams: None,
+                trash_days: None,
                 devices: Default::default(),
                 join: None,
                 discard: false,

@@ -38,13 +38,18 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    fn serve(self, peer: NodeId, stream: skein_net::Stream, header: Bytes) {
+    fn serve(self, core: CoreHandle, peer: NodeId, stream: skein_net::Stream, header: Bytes) {
         tokio::spawn(async move {
             let stream = Box::pin(stream);
             match StreamKind::of(&header) {
                 Some(StreamKind::Log) => drop(self.logs.serve(stream, &header).await),
                 Some(StreamKind::Session) => self.sessions.serve(stream).await,
                 Some(StreamKind::Usage) => usage::peers::serve(&*self.usage, stream).await,
+                Some(StreamKind::Trash) => {
+                    if let Ok(entries) = core.query(|node, _| node.trash().entries().cloned().collect()).await {
+                        skein_api::history::peers::serve(entries, stream).await;
+                    }
+                }
                 Some(StreamKind::Keys) => self.key_manager.serve(peer, &header, stream).await,
                 Some(StreamKind::Volume) => self.backups.serve_volume(&header, stream).await,
                 Some(StreamKind::Restore) => Box::pin(self.backups.receive_volume(&header, stream)).await,
@@ -86,7 +91,7 @@ pub(super) async fn forward(
             NetEvent::Unwelcome { peer } => Input::Unwelcome(peer),
             NetEvent::Frame { peer, bytes, .. } => Input::Frame { from: peer, bytes: Arc::from(&bytes[..]) },
             NetEvent::Stream { peer, header, stream } => {
-                streams.clone().serve(peer, stream, header);
+                streams.clone().serve(core.clone(), peer, stream, header);
                 continue;
             }
             NetEvent::Admission { peer, addr, request, reply } => {

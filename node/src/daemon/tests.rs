@@ -66,6 +66,7 @@ fn config(keys: Keypair, name: &str, epochs: &Epochs) -> NodeConfig {
         ca_certificate: String::new(),
         keyring: epochs.keyring(),
         tenure: Duration::from_secs(600),
+        trash_days: 7,
         injected: None,
     }
 }

@@ -1,6 +1,7 @@
 //! Kubernetes' value types, shared by the API rules (`skein-kube`) and the typed objects (`skein-model`). No IO, and no
 //! knowledge of whole objects.
 
+pub mod allocation;
 pub mod copies;
 pub mod devices;
 pub mod dns;

@@ -271,6 +271,7 @@ pub fn config(number: usize) -> NodeConfig {
         ca_certificate: String::new(),
         keyring: keyring(),
         tenure: Duration::from_secs(600),
+        trash_days: 7,
         injected: None,
     }
 }

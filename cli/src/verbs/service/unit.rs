@@ -50,8 +50,21 @@ pub(super) fn command(daemon: &DaemonFlags, data_dir: &Path) -> Result<Vec<Strin
 /// # Errors
 /// When a path is not UTF-8.
 pub(super) fn flags(daemon: &DaemonFlags) -> Result<Vec<String>, Failure> {
-    let DaemonFlags { listen, api, advertise, runtime, docker_host, pod_range, name, site, roams, log, opener, config } =
-        daemon;
+    let DaemonFlags {
+        listen,
+        api,
+        advertise,
+        runtime,
+        docker_host,
+        pod_range,
+        name,
+        site,
+        roams,
+        trash_days,
+        log,
+        opener,
+        config,
+    } = daemon;
     let path = |path: &Option<PathBuf>| path.as_deref().map(text_of).transpose();
     let single = [
         ("listen", listen.map(|address| address.to_string())),
@@ -61,6 +74,7 @@ pub(super) fn flags(daemon: &DaemonFlags) -> Result<Vec<String>, Failure> {
         ("pod-range", pod_range.map(|range| range.whole().to_string())),
         ("name", name.clone()),
         ("site", site.clone()),
+        ("trash-days", trash_days.map(|days| days.to_string())),
         ("roams", roams.map(|roams| roams.to_string())),
         ("log", log.clone()),
         ("seal-key", path(&opener.seal_key)?),

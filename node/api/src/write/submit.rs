@@ -42,7 +42,7 @@ pub(crate) async fn submit(
     op: WriteOp,
     operation: Operation,
 ) -> Result<Result<WriteReply, WriteError>, Status> {
-    let request = WriteRequest {
+    let mut request = WriteRequest {
         op,
         durability: durability(asked.call)?,
         user: asked.call.user(),
@@ -50,6 +50,7 @@ pub(crate) async fn submit(
         operation,
         request_id: request_id(asked.call)?,
     };
+    crate::history::attribute(shell, asked.call, &mut request);
     let is_local = request.durability == Durability::Local;
     let mut reply = match shell.backend.write(request).await? {
         Ok(reply) => reply,

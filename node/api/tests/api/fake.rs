@@ -218,7 +218,9 @@ impl Inner {
         self.writes.push(request.clone());
         let (manager, user) = (request.manager.as_str(), request.user.as_str());
         self.message =
-            Message { manager, user, operation: request.operation, decided: None, snapshot: false }.to_string().into();
+            Message { manager, user, operation: request.operation, decided: None, snapshot: false, session: "" }
+                .to_string()
+                .into();
         match request.op {
             WriteOp::Create { name, edits } => self.create(changes, &name, &edits),
             WriteOp::Edit { key, edits, if_heads } => self.edit(changes, key, &edits, if_heads.as_deref()),

@@ -12,7 +12,7 @@ use super::plan::{Plan, Step, without_owners};
 use crate::cluster::{Cluster, Form, Refusal, Report};
 use crate::error::{Error, Result, blocking};
 use crate::manifest::SavedVolume;
-use crate::objects::{CLAIM, LAST_RANK, Object, SERVICE, encode, remove, with_group};
+use crate::objects::{CLAIM, LAST_RANK, Object, SERVICE, encode, with_group};
 
 /// How many objects of one rank are written at a time.
 const WRITES_AT_ONCE: usize = 16;
@@ -91,7 +91,7 @@ async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Re
     // Another Service may have taken its address or node ports since.
     for _ in ["address", "ports"] {
         let Err(Refusal { code: 422, message }) = &written else { break };
-        if object.kind() != SERVICE || !give_up_allocation(&mut value, message) {
+        if object.kind() != SERVICE || !skein_values::allocation::give_up(&mut value, message) {
             break;
         }
         report(format!("warning: {} gets another address or node port: {message}", object.title()));
@@ -126,17 +126,6 @@ async fn return_fields(cluster: &dyn Cluster, object: &Object, report: Report<'_
         Ok(_) | Err(Refusal { code: 404, .. }) => {}
         Err(why) => report(format!("warning: the next apply of {} may need --force-conflicts: {why}", object.title())),
     }
-}
-
-/// Removes from a Service the allocation that a refusal names. Returns whether it names one.
-fn give_up_allocation(service: &mut Value, message: &str) -> bool {
-    if message.contains("spec.clusterIP") {
-        remove(service, "/spec", &["clusterIP", "clusterIPs"]);
-        return true;
-    }
-    let ports = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
-    let ports = ports.filter(|_| message.contains("nodePort"));
-    ports.map(|ports| ports.iter_mut().for_each(|port| remove(port, "", &["nodePort"]))).is_some()
 }
 
 /// Gives the restored objects their owners back, under the uids that those have now.

@@ -47,6 +47,8 @@ pub struct NodeConfig {
     pub keyring: Keyring,
     /// How long a leader serves before leadership rotates.
     pub tenure: Duration,
+    /// For how many days deleted objects are kept.
+    pub trash_days: u32,
     /// The injected bug, in builds that support them.
     pub injected: Option<injected::Bug>,
 }

@@ -195,7 +195,9 @@ impl Node {
         // The injected bug persists only during the first 200 ms of every 8 s.
         let is_put_off = injected::is(Bug::AckBeforeDisk) && now.mono.0 % 8_000_000 > 200_000;
         if !is_put_off {
-            self.outbox.add(self.store.drain_records());
+            let records = self.store.drain_records();
+            let of_trash = self.trash.drain_records(!records.is_empty());
+            self.outbox.add(records.into_iter().chain(of_trash));
         }
         self.effects.extend(self.outbox.next());
     }

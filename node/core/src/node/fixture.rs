@@ -56,6 +56,7 @@ pub(super) fn config(n: u16) -> NodeConfig {
         ca_certificate: String::new(),
         keyring: Keyring::new(EpochId([1; 16]), DataKey::new([1; 32])),
         tenure: Duration::from_secs(600),
+        trash_days: 7,
         injected: None,
     }
 }

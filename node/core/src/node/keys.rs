@@ -75,6 +75,7 @@ impl Node {
     /// The rotations or the keyring changed.
     pub(super) fn epochs_changed(&mut self, now: Now) {
         self.effects.push_back(Effect::Rotations(self.store.rotations()));
+        self.trash.rotate(&self.store);
         self.want_reseal(now);
     }
 

@@ -135,6 +135,11 @@ pub(super) fn writes_snapshots(speaks: u32, store: &Store) -> bool {
     speaks >= SNAPSHOTS && agreed(store) >= SNAPSHOTS
 }
 
+/// Whether deleted objects are kept. Earlier releases would take the trash's rows for damaged ones.
+pub(super) fn has_trash(speaks: u32, store: &Store) -> bool {
+    speaks.min(agreed(store)) >= skein_model::release::THIRD_RELEASE
+}
+
 fn name() -> NameKey {
     NameKey::root(&Kind::new(KIND), NAME)
 }

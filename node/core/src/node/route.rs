@@ -229,6 +229,7 @@ impl Node {
                 Wait::Site => self.update_sites(now),
                 Wait::Daemons => self.run_daemons(now),
                 Wait::Copies => self.copies.is_due = true,
+                Wait::Trash => self.expire_trash(now),
             }
         }
     }
@@ -236,8 +237,12 @@ impl Node {
     fn hear_membership(&mut self, now: Now, output: membership::Output) {
         match output {
             membership::Output::Send { to, bytes } => self.send(to, &Frame::Membership(bytes), None),
-            membership::Output::Alive(peer) => drop(self.peers.seen_ms.insert(peer, now.wall_ms)),
+            membership::Output::Alive(peer) => {
+                self.peers.seen_ms.insert(peer, now.wall_ms);
+                self.note_cut(now, peer, true);
+            }
             membership::Output::Down(peer) => {
+                self.note_cut(now, peer, false);
                 self.peers.seen_ms.insert(peer, now.wall_ms);
                 self.surroundings.declared_down(now, peer);
                 self.out_of_reach(now, peer);
@@ -339,6 +344,7 @@ impl Node {
 
     fn hear_store(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
         self.view_cache.note(changes);
+        self.fill_trash(now, changes);
         for change in changes {
             match change {
                 StoreChange::Members => self.members_changed_soon(now),

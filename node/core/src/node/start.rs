@@ -53,6 +53,8 @@ pub(super) type Row = (String, Vec<u8>, Vec<u8>);
 pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(Node, Vec<Damaged>), StartError> {
     check_name(&config.name).map_err(|error| StartError::Name(error.to_string()))?;
     let (meta, state_rows): (Vec<Row>, Vec<Row>) = records.into_iter().partition(|(table, _, _)| table == META);
+    let (trash, state_rows): (Vec<Row>, Vec<Row>) =
+        state_rows.into_iter().partition(|(table, _, _)| table == skein_history::trash::TABLE);
     let meta = Meta::read(meta);
     meta.check_cluster(config.cluster)?;
     let identity = Identity {
@@ -76,9 +78,11 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
     }
     let knows_nobody = store.members().active().is_empty() && !store.members().is_known(&me);
     let lacks_state = meta.lacks_state() || (knows_nobody && (config.found.is_none() || vote.vote_lost));
-    damaged.extend(meta.damaged());
+    let (trash, corrupt) = super::trash::restore(trash);
+    damaged.extend(meta.damaged().into_iter().chain(corrupt));
     let boot = store.boot();
     let mut node = assemble(config, store, vote, boot);
+    node.trash = trash;
     node.catch_up.lacks_state = lacks_state;
     if lacks_state {
         node.status.disk = RESYNCING.to_owned();
@@ -162,6 +166,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         introductions: super::introduction::Introductions::default(),
         outdated: BTreeSet::new(),
         clone_reported_at: None,
+        trash: skein_history::Trash::default(),
         store,
         config,
     }
@@ -229,6 +234,9 @@ impl Node {
         }
         self.restore_network(now);
         self.set_exchange_timer(now);
+        self.store.drain_removed();
+        self.trash.rotate(&self.store);
+        self.expire_trash(now);
         self.settle(now);
     }
 }

@@ -43,4 +43,6 @@ pub(crate) enum Wait {
     Paths,
     /// To move to another site.
     Site,
+    /// To drop what has been in the trash long enough.
+    Trash,
 }

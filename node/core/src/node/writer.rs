@@ -11,7 +11,7 @@ use super::admission::REMOVAL_LINGER;
 use super::departure::HandOff;
 use super::disk::Outbox;
 use super::durability::Pending;
-use super::release::writes_snapshots;
+use super::release::{has_trash, writes_snapshots};
 use super::sender::Sender;
 use super::{Frame, Wait};
 
@@ -56,8 +56,14 @@ impl Writer<'_> {
         let (manager, user, operation) = (request.manager.as_str(), request.user.as_str(), request.operation);
         let is_lease = request.op.name().is_some_and(|name| name.kind().as_str() == LEASE_KIND);
         let snapshot = decided.is_some() && is_lease && writes_snapshots(self.speaks, self.store);
-        let message = Message { manager, user, operation, decided, snapshot }.to_string();
+        let author = Message { manager, user, operation, decided, snapshot, session: request.session() };
+        let message = author.to_string();
         match &request.op {
+            WriteOp::Delete { key, if_heads } if !author.session.is_empty() && has_trash(self.speaks, self.store) => {
+                self.check_lock(key, if_heads.as_deref())?;
+                // The deletion is the decision, not the note of who asked for it.
+                Ok((key.clone(), self.store.delete_as(now, key, &Message { decided: None, ..author }.to_string())))
+            }
             WriteOp::Create { name, edits } => self.create(now, name, edits, &message),
             WriteOp::Edit { key, edits, if_heads } => {
                 self.check_lock(key, if_heads.as_deref())?;

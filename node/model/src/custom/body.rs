@@ -132,6 +132,16 @@ impl Body {
         (is_apart(self, other) && is_apart(other, self)).then(|| self.value_of(&newest.id))?
     }
 
+    /// See [`line_of_bodies`](super::line_of_bodies).
+    pub(super) fn into_line(self) -> Vec<Value> {
+        let parent = |place: &&Place| match &place.parents[..] {
+            [only] => self.places().find(|place| place.id == *only),
+            _ => None,
+        };
+        let earlier = std::iter::successors(Some(&self.place), parent).take(MAX_ANCESTORS + 1);
+        earlier.map_while(|place| self.value_of(&place.id)).collect()
+    }
+
     fn places(&self) -> impl Iterator<Item = &Place> {
         std::iter::once(&self.place).chain(self.past.iter().map(|ancestor| &ancestor.place))
     }

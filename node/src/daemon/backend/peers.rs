@@ -105,3 +105,12 @@ pub(super) fn leader(node: &Node, now: Now) -> Option<LeaderInfo> {
         tenure_ends_in_seconds: ends.as_secs_f64(),
     })
 }
+
+/// The peers to ask for their trash: those that have run longest, and so have seen the most deletions.
+pub(super) fn with_trash(node: &Node) -> Vec<(NodeId, String)> {
+    let others = node.alive().iter().filter(|peer| **peer != node.me());
+    let mut others: Vec<_> = others.filter_map(|peer| Some((*peer, status_of(node, peer)?))).collect();
+    others.retain(|(_, status)| status.speaks >= skein_api::stream_kind::StreamKind::Trash.since());
+    others.sort_by_key(|(_, status)| status.started_at_ms);
+    others.into_iter().take(skein_api::history::peers::MAX_PEERS).map(|(peer, status)| (peer, status.name)).collect()
+}

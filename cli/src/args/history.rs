@@ -1,0 +1,105 @@
+//! The flags of `history`, `blame`, `diff`, `undo` and `trash`.
+
+use std::time::Duration;
+
+use super::look::Source;
+use crate::units;
+
+/// What these verbs share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Common {
+    /// Print it for programs
+    #[arg(short, long, value_parser = ["json"])]
+    pub(crate) output: Option<String>,
+    #[command(flatten)]
+    pub(crate) source: Source,
+}
+
+/// Flags of `history`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct HistoryFlags {
+    /// Only the operations on this object, or one operation with all that it changed
+    #[arg(value_name = "KIND/NAME | ID")]
+    pub(crate) what: Option<String>,
+    /// Only this namespace [default: all; with KIND/NAME the kubeconfig's, or default]
+    #[arg(short, long)]
+    pub(crate) namespace: Option<String>,
+    /// Only operations newer than this, such as 2h
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    pub(crate) since: Option<Duration>,
+    /// Only this user's
+    #[arg(long)]
+    pub(crate) user: Option<String>,
+    /// Also what controllers and service accounts wrote
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Only the last so many
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    pub(crate) limit: u32,
+    #[command(flatten)]
+    pub(crate) common: Common,
+}
+
+/// Flags of `blame`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BlameFlags {
+    /// The object, such as deployment/web
+    #[arg(value_name = "KIND/NAME")]
+    pub(crate) object: String,
+    /// Its namespace [default: the kubeconfig's, or default]
+    #[arg(short, long)]
+    pub(crate) namespace: Option<String>,
+    #[command(flatten)]
+    pub(crate) common: Common,
+}
+
+/// Flags of `diff`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "To compare a file with the cluster, use kubectl diff.")]
+pub(crate) struct DiffFlags {
+    /// How far to look back, such as 1h
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    pub(crate) since: Duration,
+    /// Only this namespace [default: all]
+    #[arg(short, long)]
+    pub(crate) namespace: Option<String>,
+    #[command(flatten)]
+    pub(crate) common: Common,
+}
+
+/// Flags of `undo`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct UndoFlags {
+    /// The operation, as `skein history` or `skein trash` shows it [default: your last]
+    pub(crate) id: Option<String>,
+    /// Do not ask
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Only show what it would do
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+    /// Go ahead without what is missing
+    #[arg(long)]
+    pub(crate) partial: bool,
+    /// Take a copy of a volume that may lack the last writes
+    #[arg(long)]
+    pub(crate) accept_stale: bool,
+    #[command(flatten)]
+    pub(crate) common: Common,
+}
+
+/// Flags of `trash`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TrashFlags {
+    /// Delete all of it for good, on every machine
+    #[arg(value_parser = ["empty"], conflicts_with = "namespace")]
+    pub(crate) empty: Option<String>,
+    /// Empty it without asking
+    #[arg(short, long, requires = "empty")]
+    pub(crate) yes: bool,
+    /// Only this namespace [default: all]
+    #[arg(short, long)]
+    pub(crate) namespace: Option<String>,
+    #[command(flatten)]
+    pub(crate) common: Common,
+}

@@ -1,0 +1,108 @@
+//! `undo`: shows what it would do, asks, and has the daemon do it.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use skein_history::report::{UndoRequest, Undone};
+
+use super::history::{change_lines, failure, print_lines, read, title, warn};
+use crate::args::history::UndoFlags;
+use crate::client::{Client, ClientError};
+use crate::failure::Failure;
+use crate::screen::print;
+
+/// How long an undo may take, with its wait for objects that are still being deleted.
+const TIMEOUT: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Undoes an operation.
+///
+/// # Errors
+/// When there is none, something is missing, or the user says no.
+pub(super) async fn run(client: Client, flags: UndoFlags) -> Result<(), Failure> {
+    let UndoFlags { id, yes, dry_run, partial, accept_stale, common } = flags;
+    let (client, is_json) = (client.within(TIMEOUT), common.output.is_some());
+    let request = UndoRequest { id, dry_run: true, partial, accept_stale };
+    let answer = send(&client, &request).await?;
+    let planned: Undone = read(answer.clone())?;
+    let is_refused = !planned.missing.is_empty() && !partial;
+    if !is_json {
+        print_lines(plan_lines(&planned))?;
+    }
+    if dry_run || is_refused || planned.steps.is_empty() {
+        warn(&planned.warnings);
+        return end(&planned, is_json.then_some(&answer), is_refused);
+    }
+    confirm("Go ahead?", yes)?;
+    // By its id, since the user may have made another operation meanwhile.
+    let request = UndoRequest { id: Some(planned.operation.id.clone()), dry_run: false, ..request };
+    let answer = send(&client, &request).await?;
+    let made: Undone = read(answer.clone())?;
+    if !is_json && (&made.steps, &made.missing) != (&planned.steps, &planned.missing) {
+        print_lines([vec!["Things have changed meanwhile.".to_owned()], plan_lines(&made)].concat())?;
+    }
+    warn(&made.warnings);
+    end(&made, is_json.then_some(&answer), !made.done)
+}
+
+fn end(undone: &Undone, json: Option<&Value>, is_refused: bool) -> Result<(), Failure> {
+    match json {
+        Some(answer) => print(&format!("{answer:#}\n"))?,
+        None if undone.done => print("Done. To take this back, run skein undo again.\n")?,
+        None if undone.steps.is_empty() && !is_refused => print("There is nothing to put back.\n")?,
+        None => {}
+    }
+    match undone.missing.first().filter(|_| is_refused) {
+        Some(first) => Err(Failure::new(format!("the undo would not be whole, so nothing was changed: {first}"))
+            .next(format!("to go ahead without what is missing: skein undo {} --partial", undone.operation.id))),
+        None => Ok(()),
+    }
+}
+
+async fn send(client: &Client, request: &UndoRequest) -> Result<Value, Failure> {
+    let (begun, mut has_waited) = (Instant::now(), false);
+    loop {
+        match client.post("/skein/v1/undo", &json!(request)).await {
+            Err(ClientError::Refused { code: 503, retry_after_s: 1, message }) if begun.elapsed() < TIMEOUT => {
+                if !std::mem::replace(&mut has_waited, true) {
+                    Failure::new(message).next("waiting; Ctrl-C stops that").tell();
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            answer => return answer.map_err(failure),
+        }
+    }
+}
+
+fn plan_lines(undone: &Undone) -> Vec<String> {
+    let mut lines = vec![format!("Undo of {}: {}", title(&undone.operation), undone.operation.summary)];
+    for step in &undone.steps {
+        let verb = match step.action.as_str() {
+            "created" => "bring back",
+            "deleted" => "delete",
+            _ => "change",
+        };
+        lines.extend(change_lines(step, verb).into_iter().map(|line| format!("  {line}")));
+    }
+    lines.extend(undone.left_alone.iter().map(|text| format!("  left alone: {text}")));
+    lines.extend(undone.missing.iter().map(|text| format!("  missing: {text}")));
+    lines
+}
+
+/// Asks a question on the terminal, unless `yes` has answered it.
+pub(super) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
+    if yes {
+        return Ok(());
+    }
+    if !io::stdin().is_terminal() {
+        return Err(Failure::usage("there is no terminal to ask on, so nothing was changed").next("add --yes"));
+    }
+    let mut answer = String::new();
+    let asked = write!(io::stderr(), "{question} [y/N] ").and_then(|()| io::stdin().read_line(&mut answer));
+    asked.map_err(|error| Failure::new(format!("cannot ask: {error}")).next("add --yes"))?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new("nothing was changed")),
+    }
+}

@@ -1,0 +1,243 @@
+//! The routes of the history and the trash. What they show is in `skein-history`; here it is cut down to what the caller may read.
+
+use std::sync::Arc;
+
+use axum::http::{Method, StatusCode};
+use serde_json::json;
+use skein_crdt_state::Kind;
+use skein_history::report::{Data, Item, List};
+use skein_history::trash::{EMPTIED_KEY, EMPTIED_NAME};
+use skein_history::{History, Name, Object};
+use skein_kube::authorize::{Action, User};
+use skein_kube::resource::{self, EVENTS, NAMESPACES};
+use skein_kube::status::Status;
+use skein_kube::time::rfc3339;
+use skein_model::custom::DEFINITION_KIND;
+use skein_values::json::elements;
+
+use super::access::{self, known::Known};
+use super::answer::{Answer, json_answer};
+use super::custom::catalog;
+use super::dial::text;
+use super::query::Query;
+use super::shell::{Call, Shell, now_ms};
+
+pub mod peers;
+mod requests;
+mod undo;
+
+pub(crate) use requests::attribute;
+
+/// The path whose requests may wait for deletions to end and for volumes to return.
+pub(crate) const UNDO_PATH: &str = "/skein/v1/undo";
+/// How many operations are listed unless the caller says.
+const DEFAULT_LIMIT: u64 = 100;
+
+/// Answers a request, if `verb` is one of these routes.
+///
+/// # Errors
+/// When the request is malformed, or names nothing that the caller may see.
+pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call, verb: &str) -> Result<Option<Answer>, Status> {
+    let expected = match verb {
+        "history" | "blame" | "diff" | "trash" => Method::GET,
+        "undo" | "empty-trash" => Method::POST,
+        _ => return Ok(None),
+    };
+    if call.method != expected {
+        return Err(Status::new(405, "MethodNotAllowed", format!("{verb} takes {expected}, not {}", call.method)));
+    }
+    if !shell.backend.has_state().await {
+        return Err(Status::unavailable(skein_model::request::LOST_STATE, 5));
+    }
+    let query = Query::parse(call.uri.query())?;
+    let answer = match verb {
+        "undo" => json!(undo::serve(shell, call).await?),
+        "empty-trash" => Box::pin(empty_trash(shell, call)).await.map(|()| json!({}))?,
+        "history" => json!(View::of(shell, call, &query).await?.operations(shell, &query).await?),
+        "trash" => json!(View::of(shell, call, &query).await?.trash(shell).await),
+        "blame" => View::of(shell, call, &query).await?.blame()?,
+        _ => {
+            let since_ms = since_ms(&query)?.ok_or_else(|| Status::bad_request("since: seconds are needed"))?;
+            let view = View::of(shell, call, &query).await?;
+            let mut list = view.history.diff(since_ms, &|object| view.shows(object));
+            list.warnings.extend(view.warnings);
+            json!(list)
+        }
+    };
+    Ok(Some(json_answer(StatusCode::OK, &answer)))
+}
+
+fn since_ms(query: &Query) -> Result<Option<u64>, Status> {
+    Ok(query.number("since")?.map(|seconds| now_ms().saturating_sub(seconds.saturating_mul(1000))))
+}
+
+/// The history as one caller sees it.
+struct View {
+    history: History,
+    warnings: Vec<String>,
+    known: Arc<Known>,
+    user: User,
+    namespace: Option<String>,
+    object: Option<(Kind, String)>,
+}
+
+impl View {
+    async fn of(shell: &Shell, call: &Call, query: &Query) -> Result<Self, Status> {
+        let given = |name| query.get(name).filter(|text| !text.is_empty());
+        let object = match given("object") {
+            Some(object) => Some(named(shell, object).await?),
+            None => None,
+        };
+        let namespace = given("namespace").or(object.as_ref().map(|_| "default")).map(str::to_owned);
+        let (history, warnings) = peers::read(shell).await?;
+        let (known, user) = (shell.known.now(&*shell.backend).await?, call.caller.user.clone());
+        Ok(View { history, warnings, known, user, namespace, object })
+    }
+
+    fn allows(&self, verb: &str, name: &Name, namespace: &str) -> bool {
+        let custom = || name.kind.as_str().split_once('.').unwrap_or((name.kind.as_str(), ""));
+        let (resource, group) = resource::of_kind(&name.kind).map_or_else(custom, |it| (it.plural, it.group));
+        let name = if verb == "create" { "" } else { &name.name };
+        let action = Action::Resource { verb, group, resource, subresource: "", namespace, name };
+        self.user.is_master() || self.known.policy.allows(&self.user, &action).is_some()
+    }
+
+    /// What was in a deleted namespace needs rights in all, since its name may be someone else's now.
+    fn may_read(&self, object: &Object) -> bool {
+        let name = &object.name;
+        let own = if name.kind == NAMESPACES.kind() { &name.name } else { &name.namespace };
+        self.allows("get", name, if self.history.has_namespace(object) { own } else { "" })
+    }
+
+    fn shows(&self, object: &Object) -> bool {
+        let Name { kind, namespace, name } = &object.name;
+        let is_asked = match (&self.object, &self.namespace) {
+            (Some(asked), within) => {
+                (kind, name) == (&asked.0, &asked.1) && (namespace.is_empty() || Some(namespace) == within.as_ref())
+            }
+            (None, Some(asked)) => asked == namespace || (*kind == NAMESPACES.kind() && asked == name),
+            (None, None) => true,
+        };
+        is_asked && self.may_read(object)
+    }
+
+    async fn operations(self, shell: &Shell, query: &Query) -> Result<List<Item>, Status> {
+        let (id, user, since_ms) = (query.get("id"), query.get("user"), since_ms(query)?.unwrap_or(0));
+        let limit = usize::try_from(query.number("limit")?.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
+        let (shows_all, shows) = (query.flag("all")? || id.is_some(), |object: &Object| self.shows(object));
+        let is_asked = |its_id: &str, its_user: &str, time_ms: u64| {
+            id.is_none_or(|id| id == its_id) && user.is_none_or(|user| user == its_user) && time_ms >= since_ms
+        };
+        let asked = self.history.operations().iter().rev();
+        let asked = asked.filter(|it| (shows_all || it.is_persons) && is_asked(&it.id, &it.user, it.stamp.millis()));
+        let asked = asked.filter_map(|operation| self.history.item(operation, &shows));
+        let mut items: Vec<Item> = asked.take(limit.saturating_add(1)).collect();
+        items.reverse();
+        let nodes = Name { kind: resource::NODES.kind(), namespace: String::new(), name: String::new() };
+        if self.object.is_none() && self.allows("list", &nodes, "") {
+            let merges = self.history.merges(&self.ran_twice(shell).await?, &shows);
+            items.extend(merges.into_iter().filter(|item| is_asked(&item.id, &item.user, item.time_ms)));
+        }
+        items.sort_by_key(|item| item.time_ms);
+        let mut warnings = self.warnings;
+        if items.len() > limit {
+            items.drain(..items.len() - limit);
+            warnings.push(format!("only the last {limit} operations are shown"));
+        }
+        match id {
+            Some(id) if items.is_empty() => return Err(no_operation(id)),
+            Some(_) => {}
+            None => items.iter_mut().flat_map(|item| &mut item.changes).for_each(|change| change.fields.clear()),
+        }
+        Ok(List { items, warnings })
+    }
+
+    /// The events about work that ran on both sides of a partition, with their times.
+    async fn ran_twice(&self, shell: &Shell) -> Result<Vec<(u64, String)>, Status> {
+        let events = shell.backend.list(EVENTS.kind(), self.namespace.as_deref().map(Into::into)).await?;
+        let line = |event: &serde_json::Value| {
+            let [kind, namespace, name] = ["kind", "namespace", "name"].map(|it| text(&event["involvedObject"][it]));
+            let own = Name { kind: EVENTS.kind(), namespace: String::new(), name: String::new() };
+            let time_ms = skein_values::time::parse(text(&event["firstTimestamp"]))?;
+            let line = format!("{kind} {namespace}/{name}: {}", text(&event["message"]));
+            self.allows("list", &own, namespace).then_some((u64::try_from(time_ms).ok()?, line))
+        };
+        Ok(events.iter().filter(|it| it.value["reason"] == "RanTwice").filter_map(|it| line(&it.value)).collect())
+    }
+
+    fn blame(self) -> Result<serde_json::Value, Status> {
+        let (kind, name) = self.object.clone().ok_or_else(|| Status::bad_request("object: KIND/NAME is needed"))?;
+        let find = |namespace: &str| {
+            let name = Name { kind: kind.clone(), namespace: namespace.to_owned(), name: name.clone() };
+            self.history.current(&name).filter(|object| self.may_read(object))
+        };
+        let namespace = self.namespace.as_deref().unwrap_or("");
+        let absent = format!("there is no stored {kind} {name} that you may read in the namespace {namespace}");
+        let object = find(namespace).or_else(|| find("")).ok_or_else(|| Status::new(404, "NotFound", absent))?;
+        Ok(json!(List { items: self.history.blame(object), warnings: Vec::new() }))
+    }
+
+    async fn trash(self, shell: &Shell) -> serde_json::Value {
+        let mut items = self.history.trash(&|object| self.shows(object));
+        let mut warnings = self.warnings.clone();
+        let has_claims = items.iter().any(|(key, _)| Name::of(key).is_claim());
+        if let Some(data) = shell.backend.claim_data().filter(|_| has_claims) {
+            let (kept, more) = data.kept().await;
+            warnings.extend(more);
+            for kept in kept {
+                let Some((_, item)) = items.iter_mut().find(|(key, _)| **key == kept.claim) else { continue };
+                item.data = Some(Data { machines: kept.machines, bytes: kept.bytes, until_ms: kept.until_ms });
+            }
+        }
+        json!(List { items: items.into_iter().map(|(_, item)| item).collect(), warnings })
+    }
+}
+
+fn no_operation(id: &str) -> Status {
+    let message = format!("there is no operation {id} that you may see; skein history and skein trash show the ids");
+    Status::new(404, "NotFound", message)
+}
+
+/// The stored kind and the name in `KIND/NAME`.
+async fn named(shell: &Shell, object: &str) -> Result<(Kind, String), Status> {
+    let malformed = || Status::bad_request(format!("object: \"{object}\" is not KIND/NAME, such as deployment/web"));
+    let (called, name) = object.split_once('/').ok_or_else(malformed)?;
+    let called = called.to_lowercase();
+    let (short, group) = called.split_once('.').map_or((&*called, None), |(short, group)| (short, Some(group)));
+    let definitions = catalog::now(shell).await?;
+    let custom = definitions.catalog.definitions().find(|definition| {
+        let spec = &definition.source()["spec"];
+        let forms = ["plural", "singular", "kind"].into_iter().map(|form| &spec["names"][form]);
+        let mut forms = forms.chain(elements(&spec["names"]["shortNames"]));
+        group.is_none_or(|group| spec["group"] == group) && forms.any(|form| text(form).eq_ignore_ascii_case(short))
+    });
+    let kind = match (resource::called(short).filter(|it| group.is_none_or(|group| it.group == group)), custom) {
+        (Some(resource), _) => resource.kind(),
+        (None, Some(definition)) => Kind::new(&definition.name),
+        _ if ["crd", "crds", "customresourcedefinition", "customresourcedefinitions"].contains(&short) => {
+            Kind::new(DEFINITION_KIND)
+        }
+        // Its definition may be in the trash, too.
+        _ if group.is_some() => Kind::new(&called),
+        _ => {
+            return Err(Status::bad_request(format!(
+                "object: there is no kind \"{called}\"; see kubectl api-resources"
+            )));
+        }
+    };
+    Ok((kind, name.to_owned()))
+}
+
+/// Writes the time into a ConfigMap, so that nodes that are away empty theirs when they return.
+async fn empty_trash(shell: &Arc<Shell>, call: &Call) -> Result<(), Status> {
+    access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
+    let all = "/api/v1/namespaces/kube-system/configmaps";
+    let value = format!("{} ({})", rfc3339(now_ms()), now_ms());
+    let object = json!({"metadata": {"name": EMPTIED_NAME}, "data": {EMPTIED_KEY: value}});
+    match requests::send(shell, call, Method::POST, all, &object).await {
+        Err(status) if status.code == 409 => {
+            requests::send(shell, call, Method::PATCH, &format!("{all}/{EMPTIED_NAME}"), &object).await.map(drop)
+        }
+        created => created.map(drop),
+    }
+}

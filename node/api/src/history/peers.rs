@@ -1,0 +1,80 @@
+//! Asks peers for the entries of their trash that this node lacks, over [`StreamKind::Trash`].
+//!
+//! 1. The requester sends the versions of its entries, and the peer the entries with other versions. Between nodes that saw the same
+//!    deletions the answer is empty.
+//! 2. Each message is its length in four bytes, then postcard. A length never begins with the byte that refuses a stream.
+//! 3. What arrives serves one request and is not kept, so no entry outlives its own node's rules by travelling.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use skein_gossip::NodeId;
+use skein_history::History;
+use skein_history::trash::{Entry, MAX_BYTES};
+use skein_kube::status::Status;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use crate::backend::PeerStream;
+use crate::shell::Shell;
+use crate::stream_kind::StreamKind;
+
+/// How many peers are asked. Any that was there at a deletion has it.
+pub const MAX_PEERS: usize = 4;
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest message, in bytes: a whole trash, with its keys.
+const MAX_MESSAGE_BYTES: usize = 2 * MAX_BYTES;
+
+async fn write(stream: &mut PeerStream, message: &impl Serialize) -> io::Result<()> {
+    let bytes = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    stream.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
+    stream.write_all(&bytes).await?;
+    stream.flush().await
+}
+
+async fn receive<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result<T> {
+    let (length, mut bytes) = (stream.read_u32().await?, Vec::new());
+    stream.take(u64::from(length).min(MAX_MESSAGE_BYTES as u64)).read_to_end(&mut bytes).await?;
+    postcard::from_bytes(&bytes).map_err(io::Error::other)
+}
+
+/// Answers a peer from this node's entries.
+pub async fn serve(mut entries: Vec<Arc<Entry>>, mut stream: PeerStream) {
+    let exchange = async {
+        let known: BTreeSet<u64> = receive(&mut stream).await?;
+        entries.retain(|entry| !known.contains(&entry.version()));
+        write(&mut stream, &entries).await?;
+        stream.shutdown().await
+    };
+    // The requester reports what went wrong.
+    let _ = timeout(TIMEOUT, exchange).await;
+}
+
+async fn fetch(shell: &Shell, peer: NodeId, versions: &[u64]) -> io::Result<Vec<Arc<Entry>>> {
+    let mut stream =
+        shell.backend.open_peer(peer, StreamKind::Trash.header().into()).await.map_err(io::Error::other)?;
+    write(&mut stream, &versions).await?;
+    receive(&mut stream).await
+}
+
+/// The history with what peers add, and warnings about those that did not answer.
+pub(super) async fn read(shell: &Shell) -> Result<(History, Vec<String>), Status> {
+    // A history takes as much memory as the state.
+    let _turn = shell.history_turn.lock().await;
+    let (mut snapshot, peers) = shell.backend.history().await?.ok_or_else(Status::no_such_resource)?;
+    let (versions, mut warnings) = (snapshot.versions(), Vec::new());
+    let fetched = peers.iter().map(|(peer, _)| timeout(TIMEOUT, fetch(shell, *peer, &versions)));
+    for ((_, name), answer) in peers.iter().zip(futures::future::join_all(fetched).await) {
+        match answer.unwrap_or_else(|late| Err(late.into())) {
+            Ok(entries) => snapshot.add(entries),
+            Err(error) => warnings.push(format!("the trash of {name} could not be read: {error}")),
+        }
+    }
+    warnings.extend(snapshot.why_no_trash().map(str::to_owned));
+    let history = tokio::task::spawn_blocking(|| History::new(snapshot)).await;
+    Ok((history.map_err(|error| Status::internal(error.to_string()))?, warnings))
+}

@@ -1,0 +1,259 @@
+//! Carries out an undo, by ordinary requests with the caller's rights. The plan and its rules are in `skein_history::undo`.
+//!
+//! 1. Rights, immutable fields and the data of claims are checked before the first write.
+//! 2. Steps are made in the plan's order, and the first that fails ends the undo: a workload must not start without its claim or Secret.
+//! 3. It goes on if its client leaves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Method;
+use futures::future::{BoxFuture, join_all};
+use serde_json::{Value, json};
+use skein_crdt_state::{Edit, ObjectKey};
+use skein_history::report::{UndoRequest, Undone};
+use skein_history::undo::{Action, Plan, Step, merge_patch, rewrite_uids};
+use skein_history::{Name, Operation, Session};
+use skein_kube::admission::storable;
+use skein_kube::resource::{self, SERVICES};
+use skein_kube::status::Status;
+
+use super::requests::{RESTORING, Restoring, as_caller, send};
+use super::{View, no_operation};
+use crate::backend::ApiRef;
+use crate::claim_data::DeletedClaim;
+use crate::query::{Query, encode_part};
+use crate::shell::{Call, Shell};
+use crate::write::random_bytes;
+
+/// How often, and how far apart, an object that is still being deleted is looked at before the client is told to try again.
+const MAX_LOOKS: usize = 80;
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// How many claims return at once. Each may wait for its data.
+const CLAIMS_AT_ONCE: usize = 16;
+
+pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Undone, Status> {
+    let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
+    let request = serde_json::from_slice(body).map_err(|error| {
+        Status::bad_request(format!("an undo takes id, dryRun, partial and acceptStale, each if wanted: {error}"))
+    })?;
+    let session = Session::new(&hex::encode(random_bytes::<16>()?), &shell.backend.me());
+    let undo = Undo { shell: shell.clone(), call: as_caller(call, Method::POST, "/", &Value::Null)?, request, session };
+    let work: BoxFuture<'static, _> = Box::pin(undo.run());
+    tokio::spawn(work).await.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+}
+
+struct Undo {
+    shell: Arc<Shell>,
+    call: Call,
+    request: UndoRequest,
+    session: Session,
+}
+
+impl Undo {
+    async fn run(mut self) -> Result<Undone, Status> {
+        let (mut plan, mut undone) = self.plan().await?;
+        if !self.request.dry_run && !plan.terminating.is_empty() {
+            self.await_deletions(&plan.terminating).await?;
+            (plan, undone) = self.plan().await?;
+        }
+        if self.request.dry_run || !(undone.missing.is_empty() || self.request.partial) {
+            return Ok(undone);
+        }
+        let again = format!("the undo is not complete. Remove the cause, and run skein undo {}", undone.operation.id);
+        let failed = |step: &Step, status: Status| {
+            Status::new(status.code, "Invalid", format!("{}: {}; {again}", step.name, status.message))
+        };
+        for steps in plan.steps.chunk_by(|a, b| a.name.is_claim() && b.name.is_claim()) {
+            for steps in steps.chunks(CLAIMS_AT_ONCE) {
+                let made: Vec<_> = steps.iter().map(|step| self.make(&plan, step)).collect();
+                for (step, made) in steps.iter().zip(join_all(made).await) {
+                    undone.warnings.extend(made.map_err(|status| failed(step, status))?);
+                }
+            }
+        }
+        for step in plan.steps.iter().filter(|step| step.action != Action::Delete) {
+            self.link(&plan, step).await.map_err(|status| failed(step, status))?;
+        }
+        Ok(Undone { done: true, ..undone })
+    }
+
+    async fn plan(&mut self) -> Result<(Plan, Undone), Status> {
+        let view = View::of(&self.shell, &self.call, &Query::parse(None)?).await?;
+        let (user, id) = (self.call.user(), self.request.id.as_deref());
+        let is_meant = |it: &&Operation| id.map_or(it.is_persons && it.user == user, |id| it.id == id);
+        let mut meant = view.history.operations().iter().rev().filter(is_meant);
+        let found = meant.find_map(|it| Some((it, view.history.item(it, &|object| view.may_read(object))?)));
+        let none = format!("{user} has made no operation that is still known; skein history shows those of others");
+        let (operation, item) = found.ok_or_else(|| id.map_or(Status::new(404, "NotFound", none), no_operation))?;
+        if !view.history.objects_of(operation).all(|object| view.may_read(object)) {
+            let message =
+                format!("the operation {} concerns objects that you may not read; ask an administrator", item.id);
+            return Err(Status::new(403, "Forbidden", message));
+        }
+        (self.request.id, self.session.undoes) = (Some(item.id.clone()), Some(item.id.clone()));
+        let mut plan = view.history.undo(operation);
+        for step in std::mem::take(&mut plan.steps) {
+            match self.check(&view, &plan, &step).await {
+                Ok(()) => plan.steps.push(step),
+                Err(why) => plan.missing.push(format!("{}: {why}", step.name)),
+            }
+        }
+        let (steps, left_alone) = (plan.steps.iter().map(Into::into).collect(), plan.left_alone.clone());
+        let (missing, warnings) = (plan.missing.clone(), view.warnings);
+        Ok((plan, Undone { operation: item, steps, left_alone, missing, warnings, done: false }))
+    }
+
+    /// Rule 1.
+    async fn check(&self, view: &View, plan: &Plan, step: &Step) -> Result<(), String> {
+        let verb = match step.action {
+            Action::Create => "create",
+            Action::Change => "patch",
+            Action::Delete => "delete",
+        };
+        if !view.allows(verb, &step.name, &step.name.namespace) {
+            return Err(format!("you may not {verb} it"));
+        }
+        let data = self.shell.backend.claim_data().filter(|_| step.name.is_claim() && step.action == Action::Create);
+        if let Some(data) = data.filter(|_| !plan.terminating.contains(&step.name)) {
+            data.check(claim_of(step), self.request.accept_stale).await.map_err(|error| error.to_string())?;
+        }
+        if step.action == Action::Change {
+            let (path, patch) = (format!("{}?dryRun=All", step.path()), step.patch());
+            match send(&self.shell, &self.call, Method::PATCH, &path, &patch).await {
+                // Another refusal may be gone by its turn, such as that of a webhook which returns.
+                Err(status) if status.code == 422 => return Err(status.message),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn await_deletions(&self, names: &[Name]) -> Result<(), Status> {
+        let mut looks = 0..MAX_LOOKS;
+        for name in names {
+            while self.shell.backend.get(reference(name)).await?.is_some() {
+                let why = format!("{name} is still being deleted, and can return only after that; nothing was changed");
+                looks.next().ok_or_else(|| Status::unavailable(why, 1))?;
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        step: &Step,
+        notes: Vec<Edit>,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<(), Status> {
+        let restoring = Restoring { session: self.session.clone(), notes, manager: step.manager.clone() };
+        RESTORING.scope(restoring, send(&self.shell, &self.call, method, path, body)).await.map(drop)
+    }
+
+    /// Makes a step, but for its owners. Returns a warning.
+    async fn make(&self, plan: &Plan, step: &Step) -> Result<Option<String>, Status> {
+        match step.action {
+            Action::Create => return self.create(plan, step).await,
+            Action::Change => self.send(step, step.notes(), Method::PATCH, &step.path(), &step.patch()).await?,
+            Action::Delete => match self.send(step, Vec::new(), Method::DELETE, &step.path(), &json!({})).await {
+                // The collector has taken it with its owner.
+                Err(status) if status.code == 404 => {}
+                deleted => deleted?,
+            },
+        }
+        Ok(None)
+    }
+
+    async fn create(&self, plan: &Plan, step: &Step) -> Result<Option<String>, Status> {
+        let (mut object, mut notes, mut warning) = (step.object(), step.notes(), None);
+        let built_in = resource::of_kind(&step.name.kind);
+        if let Some(resource) = built_in {
+            object = storable(resource, &object);
+            (object["apiVersion"], object["kind"]) = (resource.api_version().into(), resource.kind_name.into());
+        }
+        object["metadata"]["name"] = step.name.name.as_str().into();
+        self.rewrite(plan, &mut object).await?;
+        if let Some(data) = self.shell.backend.claim_data().filter(|_| step.name.is_claim()) {
+            let new = self.shell.backend.next_key(reference(&step.name)).await?;
+            let new: ObjectKey = new.ok_or_else(|| Status::new(409, "Conflict", "its namespace is gone again"))?;
+            let revived = data.revive(claim_of(step), new, self.request.accept_stale).await;
+            notes.extend(revived.map_err(|error| Status::new(422, "Invalid", error.to_string()))?);
+        }
+        let (path, collection) = (step.path(), step.collection());
+        let mut created = self.send(step, notes.clone(), Method::POST, &collection, &object).await;
+        // Another Service may have taken its address or its node ports.
+        for _ in ["address", "ports"] {
+            let Err(Status { code: 422, message, .. }) = &created else { break };
+            if built_in != Some(&SERVICES) || !skein_values::allocation::give_up(&mut object, message) {
+                break;
+            }
+            warning = Some(format!("{} has another address or node port: {message}", step.name));
+            created = self.send(step, notes.clone(), Method::POST, &collection, &object).await;
+        }
+        // A derived object, such as the account `default`, is overridden by an update.
+        let is_derived = || async {
+            self.shell.backend.get(reference(&step.name)).await.is_ok_and(|it| it.is_some_and(|it| it.key.is_none()))
+        };
+        if created.as_ref().is_err_and(|status| status.code == 409) && is_derived().await {
+            created = self.send(step, notes, Method::PUT, &path, &object).await;
+        }
+        created.map(|()| warning)
+    }
+
+    /// Gives an object its owners, under the uids that they have now.
+    async fn link(&self, plan: &Plan, step: &Step) -> Result<(), Status> {
+        let Some(mut patch) = step.owners() else { return Ok(()) };
+        self.rewrite(plan, &mut patch).await?;
+        let now = self.shell.backend.get(reference(&step.name)).await?;
+        let owners = |object: &Value| json!({"metadata": {"ownerReferences": object["metadata"]["ownerReferences"]}});
+        if now.is_none_or(|now| merge_patch(&owners(&now.value), &patch) == json!({})) {
+            return Ok(());
+        }
+        self.send(step, Vec::new(), Method::PATCH, &step.path(), &patch).await
+    }
+
+    async fn rewrite(&self, plan: &Plan, object: &mut Value) -> Result<(), Status> {
+        let mut successors = BTreeMap::new();
+        for (uid, name) in plan.former_uids_in(object) {
+            let now = self.shell.backend.get(reference(name)).await?;
+            successors.insert(uid, now.and_then(|now| now.value["metadata"]["uid"].as_str().map(str::to_owned)));
+        }
+        rewrite_uids(object, &successors);
+        Ok(())
+    }
+}
+
+fn reference(name: &Name) -> ApiRef {
+    ApiRef { kind: name.kind.clone(), namespace: name.namespace.as_str().into(), name: name.name.as_str().into() }
+}
+
+fn claim_of(step: &Step) -> DeletedClaim {
+    DeletedClaim { key: step.key.clone(), leaves: step.found.clone() }
+}
+
+/// Where a step's object is served.
+trait Served {
+    fn collection(&self) -> String;
+    fn path(&self) -> String;
+}
+
+impl Served for Step {
+    fn collection(&self) -> String {
+        let custom = || (self.api_version().to_owned(), self.name.kind.as_str().split('.').next().unwrap_or(""));
+        let (version, plural) =
+            resource::of_kind(&self.name.kind).map_or_else(custom, |it| (it.api_version(), it.plural));
+        let root = if version.contains('/') { "apis" } else { "api" };
+        match self.name.namespace.as_str() {
+            "" => format!("/{root}/{version}/{plural}"),
+            namespace => format!("/{root}/{version}/namespaces/{namespace}/{plural}"),
+        }
+    }
+
+    fn path(&self) -> String {
+        format!("{}/{}", self.collection(), encode_part(&self.name.name))
+    }
+}

@@ -1,0 +1,181 @@
+//! A node's history at one moment: its objects, its trash with what peers add, and the operations on them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skein_crdt_state::blob::BlobRef;
+use skein_crdt_state::{ClusterId, EpochId, Keyring, ObjectKey, ObjectState, Scalar, Store};
+use skein_gossip::NodeId;
+
+use crate::kinds::{NAMESPACE, Name, is_derived, is_recorded};
+use crate::operation::{self, Operation};
+use crate::trash::{Content, Entry, Policy, Trash, Values, latest_epoch};
+use crate::{Cut, Object};
+
+/// What a [`History`] is read from. Taking it is quick, since it shares the node's data.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    live: Vec<(Arc<ObjectState>, Values)>,
+    trash: Vec<Arc<Entry>>,
+    keyring: Keyring,
+    epoch: EpochId,
+    facts: Facts,
+}
+
+/// What a history knows besides objects.
+#[derive(Debug, Clone)]
+pub(crate) struct Facts {
+    pub(crate) cluster: ClusterId,
+    pub(crate) wall_ms: u64,
+    pub(crate) policy: Policy,
+    pub(crate) horizon_ms: u64,
+    pub(crate) cuts: Vec<Cut>,
+    /// All members there ever were: their names, and whether they still are.
+    pub(crate) members: BTreeMap<NodeId, (String, bool)>,
+}
+
+impl Snapshot {
+    /// The snapshot of a node.
+    #[must_use]
+    pub fn of(store: &Store, trash: &Trash, policy: Policy, wall_ms: u64) -> Self {
+        let with_values = |object: &Arc<ObjectState>| {
+            let text = |id| Some((id, store.text_of(object.key(), &BlobRef { id, bytes: 0 })?.clone()));
+            (object.clone(), object.blobs().iter().copied().filter_map(text).collect())
+        };
+        let members = store.members().iter().map(|member| (member.id, (member.name.clone(), member.is_active())));
+        Snapshot {
+            live: store.objects().filter(|object| is_recorded(object.key().kind())).map(with_values).collect(),
+            trash: trash.entries().cloned().collect(),
+            keyring: store.keyring().clone(),
+            epoch: latest_epoch(store).0,
+            facts: Facts {
+                cluster: store.cluster(),
+                wall_ms,
+                policy,
+                horizon_ms: trash.horizon_ms,
+                cuts: trash.cuts.ended().cloned().collect(),
+                members: members.collect(),
+            },
+        }
+    }
+
+    /// The [versions](Entry::version) of its entries.
+    #[must_use]
+    pub fn versions(&self) -> Vec<u64> {
+        self.trash.iter().map(|entry| entry.version()).collect()
+    }
+
+    /// Why deletions leave no trace, if that is so.
+    #[must_use]
+    pub fn why_no_trash(&self) -> Option<&'static str> {
+        let why = "deleted objects are not kept: trash-days is 0, or a machine still needs its upgrade";
+        (self.facts.policy.days == 0).then_some(why)
+    }
+
+    /// Adds entries of a peer's trash.
+    pub fn add(&mut self, entries: Vec<Arc<Entry>>) {
+        self.trash.extend(entries);
+    }
+}
+
+/// Objects and operations.
+#[derive(Debug)]
+pub struct History {
+    /// In the order of their keys.
+    pub(crate) objects: Vec<Object>,
+    pub(crate) operations: Vec<Operation>,
+    /// The places of those that exist.
+    live: BTreeMap<Name, usize>,
+    pub(crate) facts: Facts,
+}
+
+impl History {
+    /// Reads a snapshot. It decodes every change that is kept, so it does not belong on a node's core task.
+    #[must_use]
+    pub fn new(Snapshot { live, trash, keyring, epoch, facts }: Snapshot) -> Self {
+        let mut deleted: BTreeMap<ObjectKey, (Arc<Entry>, Content, Values)> = BTreeMap::new();
+        for entry in trash.into_iter().filter(|entry| facts.policy.keeps(entry.deleted_ms, facts.wall_ms)) {
+            let Some(content) = entry.content() else { continue };
+            let mut values = entry.values(&keyring, epoch).unwrap_or_else(Values::new);
+            let joined = match deleted.remove(&entry.key) {
+                None => (entry, content, values),
+                Some((other, others, more)) => {
+                    values.extend(more);
+                    (if other.deleted_ms <= entry.deleted_ms { other } else { entry }, join(others, content), values)
+                }
+            };
+            deleted.insert(joined.0.key.clone(), joined);
+        }
+        let mut objects = Vec::with_capacity(live.len() + deleted.len());
+        for (state, values) in live {
+            // A peer may know of its deletion a moment earlier.
+            deleted.remove(state.key());
+            // Most are slots, which only the leader has written.
+            let is_touched =
+                || state.changes().values().any(|it| !skein_crdt_state::Message::parse(&it.message).session.is_empty());
+            if !is_derived(state.key()) || is_touched() {
+                let has_gaps = state.change_count() > state.changes().len() as u64;
+                objects.push(Object { has_gaps, ..Object::new(state.key().clone(), Content::of(&state), &values) });
+            }
+        }
+        for (key, (entry, content, values)) in deleted {
+            let (deleted_ms, bytes) = (Some(entry.deleted_ms), entry.bytes());
+            objects.push(Object { deleted_ms, bytes, ..Object::new(key, content, &values) });
+        }
+        objects.sort_by(|a, b| a.key.cmp(&b.key));
+        let live = objects.iter().enumerate().filter(|(_, it)| it.deleted_ms.is_none() && !is_derived(&it.key));
+        let live = live.map(|(place, object)| (object.name.clone(), place)).collect();
+        History { operations: operation::of(&objects, &facts.cluster), objects, live, facts }
+    }
+
+    /// All operations, oldest first.
+    #[must_use]
+    pub fn operations(&self) -> &[Operation] {
+        &self.operations
+    }
+
+    /// The object of this name that exists.
+    #[must_use]
+    pub fn current(&self, name: &Name) -> Option<&Object> {
+        self.live.get(name).map(|place| &self.objects[*place])
+    }
+
+    /// The objects that an operation concerns.
+    pub fn objects_of<'a>(&'a self, operation: &'a Operation) -> impl Iterator<Item = &'a Object> {
+        operation.parts.keys().map(|place| &self.objects[*place])
+    }
+
+    /// Whether the namespace that an object was in still exists. Its name may have been given to someone else since.
+    #[must_use]
+    pub fn has_namespace(&self, object: &Object) -> bool {
+        let namespace = object.key.outermost(1).filter(|key| key.kind().as_str() == NAMESPACE);
+        namespace.is_none_or(|key| self.current(&Name::of(&key)).is_some_and(|current| current.key == key))
+    }
+
+    /// The name of the member whose id begins so.
+    pub(crate) fn machine(&self, start: &str) -> String {
+        let mut first = NodeId([0; 32]);
+        let is_id = !start.is_empty() && hex::decode_to_slice(format!("{start:0<64}"), &mut first.0).is_ok();
+        let member = self.facts.members.range(first..).next();
+        member
+            .filter(|(id, _)| is_id && hex::encode(id.0).starts_with(start))
+            .map_or_else(String::new, |(_, it)| it.0.clone())
+    }
+}
+
+/// Two nodes' last states of one object. Either may have missed changes; of each field the later value counts.
+fn join(mut a: Content, b: Content) -> Content {
+    let stamp = |content: &Content, write| content.changes.iter().find(|it| it.id == write).map(|it| it.stamp);
+    // A field that one side lacks although it has seen its write was removed there.
+    a.leaves.retain(|path, (_, write)| b.leaves.contains_key(path) || stamp(&b, *write).is_none());
+    for (path, (value, write)) in &b.leaves {
+        let own: Option<&(Scalar, _)> = a.leaves.get(path);
+        if stamp(&a, *write).is_none() && own.is_none_or(|(_, own)| stamp(&a, *own) < stamp(&b, *write)) {
+            a.leaves.insert(path.clone(), (value.clone(), *write));
+        }
+    }
+    a.changes.extend(b.changes);
+    a.changes.sort_by_key(|change| (change.max_op, change.id));
+    a.changes.dedup_by_key(|change| change.id);
+    a
+}

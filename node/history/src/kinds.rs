@@ -1,0 +1,109 @@
+//! Which objects have a history, which can return, and in which order.
+
+use std::fmt;
+
+use skein_crdt_state::{Kind, ObjectKey};
+use skein_model::custom::DEFINITION_KIND;
+use skein_values::kind::SYSTEM_NAMESPACE;
+
+pub(crate) const NAMESPACE: &str = "Namespace";
+pub(crate) const SECRET: &str = "Secret";
+pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
+
+/// Whether people's writes of a kind enter the history. The others describe a moment, or are skein's own.
+#[must_use]
+pub fn is_recorded(kind: &Kind) -> bool {
+    let name = kind.as_str().split('.').next();
+    !matches!(name, Some("Event" | "Lease" | "Release" | "SoonerEnd" | "Token"))
+}
+
+/// Whether an object is keyed under a workload or a claim, from which it is derived.
+pub(crate) fn is_derived(key: &ObjectKey) -> bool {
+    key.owner().is_some_and(|owner| owner.kind().as_str() != NAMESPACE)
+}
+
+/// Why an object's creation and deletion cannot be undone, if that is so.
+pub(crate) fn why_final(key: &ObjectKey) -> Option<&'static str> {
+    match key.kind().as_str().split('.').next() {
+        Some("Node") => Some("a machine joins and leaves by its own commands"),
+        Some("VolumeSnapshot" | "VolumeSnapshotContent") => Some("the trash does not keep snapshots"),
+        _ => why_fixed(key),
+    }
+}
+
+/// Why no write of an object can be undone, if that is so.
+pub(crate) fn why_fixed(key: &ObjectKey) -> Option<&'static str> {
+    let is_own = key.namespace() == Some(SYSTEM_NAMESPACE) && key.kind().as_str() == "ConfigMap";
+    match key.name() {
+        _ if is_derived(key) => Some("its workload makes it"),
+        "skein-revoked" if is_own => Some("a revocation is final"),
+        crate::trash::EMPTIED_NAME if is_own => Some("what was emptied from the trash is gone"),
+        _ => None,
+    }
+}
+
+/// An object's turn to return, lowest first. Deletions go the other way.
+pub(crate) fn rank(kind: &Kind) -> u8 {
+    match kind.as_str().split('.').next().unwrap_or("") {
+        _ if kind.as_str() == DEFINITION_KIND => 0,
+        NAMESPACE => 0,
+        "PersistentVolume" | "PriorityClass" | "RuntimeClass" | "StorageClass" => 1,
+        CLAIM => 3,
+        // They would make empty claims and new passwords if those were not back. So would the operator of a custom object.
+        "CronJob" | "DaemonSet" | "Deployment" | "Job" | "Pod" | "ReplicaSet" | "ReplicationController" => 5,
+        "StatefulSet" => 5,
+        _ if skein_model::custom::is_custom(kind) => 4,
+        // They would refuse what is older than they are, or all until their servers run.
+        "APIService" | "LimitRange" | "ResourceQuota" => 6,
+        name if name.ends_with("WebhookConfiguration") || name.starts_with("ValidatingAdmissionPolicy") => 6,
+        // A binding needs its role.
+        "ClusterRole" | "Role" => 1,
+        _ => 2,
+    }
+}
+
+/// What all incarnations of an object have in common.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    /// The stored kind.
+    pub kind: Kind,
+    /// Empty if it has none.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+}
+
+impl Name {
+    /// The name of a stored object. A slot goes by its workload's pods, since a pod's name is not stored.
+    #[must_use]
+    pub fn of(key: &ObjectKey) -> Self {
+        let namespace = key.owner().and(key.namespace()).unwrap_or("").to_owned();
+        match key.segments().get(1).filter(|_| key.kind().as_str() == skein_model::slot::SLOT_KIND) {
+            Some(workload) => Name { kind: Kind::new("Pod"), namespace, name: format!("{}-*", workload.name) },
+            None => Name { kind: key.kind().clone(), namespace, name: key.name().to_owned() },
+        }
+    }
+
+    /// Its kind as people call it: `Deployment`, or the name of a custom kind's definition.
+    #[must_use]
+    pub fn short_kind(&self) -> &str {
+        match self.kind.as_str() {
+            DEFINITION_KIND => "CustomResourceDefinition",
+            kind if skein_model::custom::is_custom(&self.kind) => kind,
+            kind => kind.split('.').next().unwrap_or(kind),
+        }
+    }
+
+    /// Whether it is a claim.
+    #[must_use]
+    pub fn is_claim(&self) -> bool {
+        self.kind.as_str() == CLAIM
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{slash}{}", self.short_kind(), self.namespace, self.name)
+    }
+}

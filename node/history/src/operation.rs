@@ -1,0 +1,181 @@
+//! Operations: the writes of one command, and all that its deletions took along.
+
+use std::collections::BTreeMap;
+
+use skein_crdt_state::object::FieldEdit;
+use skein_crdt_state::{ClusterId, Hlc, LeafPath, ObjectKey};
+use skein_gossip::NodeId;
+use skein_model::custom::DEFINITION_KIND;
+
+use crate::kinds::{Name, is_derived};
+use crate::object::{Object, Write, is_same, is_shown};
+use crate::session::id_of;
+
+/// The longest chain of owners that a deletion is followed along.
+const MAX_OWNERS: usize = 16;
+
+/// What an operation did to one incarnation.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Part {
+    /// Its writes among the object's.
+    pub(crate) writes: Vec<usize>,
+    pub(crate) deletes: bool,
+}
+
+impl Part {
+    pub(crate) fn creates(&self, object: &Object) -> bool {
+        self.writes.iter().any(|write| object.writes[*write].is_creation)
+    }
+
+    /// The sum of its edits, by path.
+    pub(crate) fn edits(&self, object: &Object) -> Vec<FieldEdit> {
+        let mut sum: BTreeMap<&LeafPath, FieldEdit> = BTreeMap::new();
+        for edit in self.writes.iter().flat_map(|write| &object.writes[*write].edits) {
+            sum.entry(&edit.path).or_insert_with(|| edit.clone()).to.clone_from(&edit.to);
+        }
+        sum.into_values().filter(|edit| !is_same(edit.from.as_ref(), edit.to.as_ref())).collect()
+    }
+}
+
+/// One command's writes.
+#[derive(Debug, Clone, Default)]
+pub struct Operation {
+    /// Its id, the same on every node.
+    pub id: String,
+    /// When it began.
+    pub stamp: Hlc,
+    /// Who made it; empty if that is unknown.
+    pub user: String,
+    /// Whether a person made it, or skein rolled back. The others are shown on request.
+    pub is_persons: bool,
+    pub(crate) tool: String,
+    /// The start of its node's id.
+    pub(crate) node: String,
+    /// What it undid, or why skein made it.
+    pub(crate) reason: Option<String>,
+    /// By the objects' places in the history.
+    pub(crate) parts: BTreeMap<usize, Part>,
+}
+
+impl Operation {
+    pub(crate) fn of(write: &Write) -> Self {
+        let (message, session) = (write.message(), write.session.as_ref());
+        let undone = session.and_then(|session| session.undoes.as_ref());
+        let rollback = write.rollback().map(|why| format!("rollback: {why}"));
+        Operation {
+            id: session.map_or_else(|| id_of(&write.id.0), |session| session.id.clone()),
+            stamp: write.stamp,
+            user: if rollback.is_some() { "skein" } else { message.user }.to_owned(),
+            is_persons: session.is_some() || rollback.is_some(),
+            tool: if undone.is_some() { "skein" } else { message.manager }.to_owned(),
+            node: session.map_or_else(|| hex::encode(write.node.0), |session| session.node.clone()),
+            reason: undone.map(|id| format!("undo of {id}")).or(rollback),
+            parts: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn is_at(&self, node: &NodeId) -> bool {
+        !self.node.is_empty() && hex::encode(node.0).starts_with(&self.node)
+    }
+}
+
+/// Finds what took an object along.
+struct Causes<'a> {
+    objects: &'a [Object],
+    by_key: BTreeMap<&'a ObjectKey, usize>,
+    by_uid: BTreeMap<String, usize>,
+    definitions: BTreeMap<&'a str, Vec<usize>>,
+}
+
+impl<'a> Causes<'a> {
+    /// Only objects that are deleted or terminating can be causes.
+    fn new(objects: &'a [Object], cluster: &ClusterId) -> Self {
+        let (by_key, by_uid, definitions) = Default::default();
+        let mut causes = Causes { objects, by_key, by_uid, definitions };
+        for (place, object) in objects.iter().enumerate().filter(|(_, object)| is_ending(object)) {
+            causes.by_key.insert(&object.key, place);
+            causes.by_uid.insert(object.key.uid(cluster).to_string(), place);
+            if object.key.kind().as_str() == DEFINITION_KIND {
+                causes.definitions.entry(object.key.name()).or_default().push(place);
+            }
+        }
+        causes
+    }
+
+    fn direct(&self, place: usize) -> Option<usize> {
+        let object = &self.objects[place];
+        let requested = object.deletion().map(|write| &object.writes[write]);
+        if requested.is_some_and(|write| write.session.is_some()) {
+            return None;
+        }
+        let at_ms = requested.map(|write| write.stamp.millis()).or(object.deleted_ms).unwrap_or(u64::MAX);
+        let was_ending = |cause: &&usize| began_ms(&self.objects[**cause]) <= at_ms;
+        let namespace = object.key.owner().and_then(|owner| self.by_key.get(&owner)).filter(was_ending);
+        let is_present = |cause: &&usize| self.objects[**cause].deleted_ms.is_none_or(|ms| ms >= at_ms);
+        let definitions = self.definitions.get(object.key.kind().as_str()).into_iter().flatten();
+        // A dependent that still exists may have another owner, or be orphaned.
+        let owners = if is_ending(object) && !self.by_uid.is_empty() { object.owners() } else { Vec::new() };
+        let owners = owners.iter().filter_map(|uid| self.by_uid.get(uid)).filter(was_ending);
+        let last_owner = owners.max_by_key(|cause| began_ms(&self.objects[**cause]));
+        last_owner.or(namespace).or(definitions.filter(was_ending).find(is_present)).copied()
+    }
+
+    /// The object whose deletion ends this one, which may be itself. `None`: it stays.
+    fn root(&self, place: usize) -> Option<usize> {
+        let root = std::iter::successors(Some(place), |place| self.direct(*place)).take(MAX_OWNERS).last()?;
+        is_ending(&self.objects[root]).then_some(root)
+    }
+}
+
+fn is_ending(object: &Object) -> bool {
+    object.deleted_ms.is_some() || object.fields.contains_key(crate::object::DELETION_TIMESTAMP)
+}
+
+/// When an object's deletion began.
+fn began_ms(object: &Object) -> u64 {
+    object.deletion().map(|write| object.writes[write].stamp.millis()).or(object.deleted_ms).unwrap_or(u64::MAX)
+}
+
+/// The operations on these objects, oldest first.
+pub(crate) fn of(objects: &[Object], cluster: &ClusterId) -> Vec<Operation> {
+    let mut all: BTreeMap<(String, String), Operation> = BTreeMap::new();
+    let mut note = |begun: Operation, place: usize, change: &dyn Fn(&mut Part)| {
+        let stamp = begun.stamp;
+        let operation = all.entry((begun.id.clone(), begun.user.clone())).or_insert(begun);
+        operation.stamp = operation.stamp.min(stamp);
+        change(operation.parts.entry(place).or_default());
+    };
+    let causes = Causes::new(objects, cluster);
+    for (place, object) in objects.iter().enumerate() {
+        let deletion = object.deletion();
+        for (number, write) in object.writes.iter().enumerate().filter(|(number, _)| Some(*number) != deletion) {
+            if write.is_creation || write.edits.iter().any(|edit| is_shown(&edit.path)) {
+                note(Operation::of(write), place, &|part| part.writes.push(number));
+            }
+        }
+        let is_kept = |_: &usize| !is_derived(&object.key) && crate::trash::takes(&object.key, object.creation());
+        let Some(root) = causes.root(place).filter(is_kept).map(|root| &objects[root]) else { continue };
+        let anonymous = || Operation {
+            id: id_of(root.key.to_string().as_bytes()),
+            stamp: Hlc::from_millis(began_ms(root)),
+            ..Operation::default()
+        };
+        let begun = root.deletion().map_or_else(anonymous, |write| Operation::of(&root.writes[write]));
+        note(begun, place, &|part| part.deletes = true);
+    }
+    let mut all: Vec<Operation> = all.into_values().collect();
+    all.sort_by(|a, b| (a.stamp, &a.id).cmp(&(b.stamp, &b.id)));
+    all
+}
+
+/// An operation's parts by name, each name's in the order of its incarnations.
+pub(crate) fn by_name<'a>(
+    operation: &'a Operation,
+    objects: &'a [Object],
+) -> BTreeMap<&'a Name, Vec<(&'a Object, &'a Part)>> {
+    let mut all: BTreeMap<&Name, Vec<_>> = BTreeMap::new();
+    for (place, part) in &operation.parts {
+        all.entry(&objects[*place].name).or_default().push((&objects[*place], part));
+    }
+    all
+}

@@ -1,0 +1,363 @@
+//! What users are shown of a history. The API sends these types as JSON.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use skein_crdt_state::object::FieldEdit;
+use skein_crdt_state::{ObjectKey, Scalar};
+
+use crate::History;
+use crate::kinds::{Name, SECRET, rank};
+use crate::object::{Fields, Object, differences, is_element, is_shown};
+use crate::operation::{Operation, Part, by_name};
+use crate::undo::{Action, Step};
+
+pub use crate::merge::{Conflict, LostEdit, Merge, Side, Value};
+
+/// The most characters of a value that are shown.
+const MAX_VALUE_CHARS: usize = 2000;
+
+/// Whether the caller may see an object.
+pub type Rights<'a> = &'a dyn Fn(&Object) -> bool;
+
+/// A response with items.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct List<T> {
+    /// The items.
+    pub items: Vec<T>,
+    /// Why they may be incomplete.
+    pub warnings: Vec<String>,
+}
+
+/// Names an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct About {
+    /// Its kind.
+    pub kind: String,
+    /// Empty if it has none.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+}
+
+impl From<&Name> for About {
+    fn from(name: &Name) -> Self {
+        About { kind: name.short_kind().to_owned(), namespace: name.namespace.clone(), name: name.name.clone() }
+    }
+}
+
+impl std::fmt::Display for About {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let slash = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{slash}{}", self.kind, self.namespace, self.name)
+    }
+}
+
+/// A field before and after; `None` where it is absent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Field {
+    /// Its path.
+    pub path: String,
+    /// Before.
+    pub from: Option<String>,
+    /// After.
+    pub to: Option<String>,
+}
+
+/// What happens to one object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// `created`, `changed` or `deleted`.
+    pub action: String,
+    /// The object.
+    #[serde(flatten)]
+    pub about: About,
+    /// Its fields, if they were asked for.
+    pub fields: Vec<Field>,
+}
+
+/// A line of the history.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Item {
+    /// The id that `undo` takes.
+    pub id: String,
+    /// When, as RFC 3339.
+    pub time: String,
+    /// The same in Unix milliseconds.
+    pub time_ms: u64,
+    /// Who; empty if that is unknown.
+    pub user: String,
+    /// At which machine.
+    pub machine: String,
+    /// With which tool.
+    pub tool: String,
+    /// What changed, in a line.
+    pub summary: String,
+    /// What changed.
+    pub changes: Vec<Change>,
+    /// For the end of a partition, its report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge: Option<Merge>,
+}
+
+/// A field and its last write. The author is empty where that is not kept.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Blame {
+    /// Its path.
+    pub path: String,
+    /// Its value.
+    pub value: String,
+    /// Who wrote it.
+    pub user: String,
+    /// At which machine.
+    pub machine: String,
+    /// With which tool.
+    pub tool: String,
+    /// When, in Unix milliseconds.
+    pub time_ms: u64,
+}
+
+/// An object in the trash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Trashed {
+    /// The object.
+    #[serde(flatten)]
+    pub about: About,
+    /// The operation that deleted it.
+    pub operation: String,
+    /// Who did.
+    pub user: String,
+    /// When, in Unix milliseconds.
+    pub deleted_ms: u64,
+    /// When it leaves the trash at the latest.
+    pub until_ms: u64,
+    /// Its size, without a claim's data.
+    pub bytes: usize,
+    /// Why it cannot return.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing: Option<String>,
+    /// A claim's data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Data>,
+}
+
+/// The data of a deleted claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Data {
+    /// Where it is.
+    pub machines: Vec<String>,
+    /// Its size.
+    pub bytes: u64,
+    /// When it is deleted at the latest, in Unix milliseconds.
+    pub until_ms: u64,
+}
+
+/// A request to undo.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct UndoRequest {
+    /// The operation; `None`: the caller's last.
+    pub id: Option<String>,
+    /// Only says what it would do.
+    pub dry_run: bool,
+    /// Goes ahead although something is missing.
+    pub partial: bool,
+    /// Takes a copy of a volume that may lack writes.
+    pub accept_stale: bool,
+}
+
+/// What an undo would do, or has done.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Undone {
+    /// The operation.
+    pub operation: Item,
+    /// The writes.
+    pub steps: Vec<Change>,
+    /// What was changed since.
+    pub left_alone: Vec<String>,
+    /// What cannot return.
+    pub missing: Vec<String>,
+    /// What else the user should know.
+    pub warnings: Vec<String>,
+    /// Whether the writes were made.
+    pub done: bool,
+}
+
+pub(crate) fn show(name: &Name, path: &str, value: &Scalar) -> String {
+    let text = match value {
+        // Annotations repeat the data.
+        _ if name.kind.as_str() == SECRET && path != "type" && !path.starts_with("metadata.labels") => {
+            "(hidden)".into()
+        }
+        Scalar::Blob(_) => "(not kept)".into(),
+        Scalar::Str(text) | Scalar::External(text) | Scalar::Json(text) => text.clone(),
+        other => format!("{other:?}").into(),
+    };
+    match text.char_indices().nth(MAX_VALUE_CHARS) {
+        Some((end, _)) => format!("{}... ({} bytes)", &text[..end], text.len()),
+        None => text.to_string(),
+    }
+}
+
+/// Whether a field is worth a line. kubectl's annotation repeats the whole object.
+pub(crate) fn is_listed(path: &str) -> bool {
+    is_shown(path) && !path.contains("kubectl.kubernetes.io/last-applied-configuration")
+}
+
+fn change(action: Action, name: &Name, edits: &[FieldEdit]) -> Change {
+    let field = |FieldEdit { path, from, to }: &FieldEdit| {
+        let [from, to] = [from, to].map(|value| value.as_ref().map(|value| show(name, path, value)));
+        match (is_element(path), from.is_some(), to.is_some()) {
+            (true, true, true) => {
+                Field { path: path.to_string(), from: Some("(moved)".into()), to: Some("(moved)".into()) }
+            }
+            (true, ..) => {
+                Field { path: path.to_string(), from: from.and(Some(String::new())), to: to.and(Some(String::new())) }
+            }
+            (false, ..) => Field { path: path.to_string(), from, to },
+        }
+    };
+    let action = match action {
+        Action::Create => "created",
+        Action::Change => "changed",
+        Action::Delete => "deleted",
+    };
+    let fields = edits.iter().filter(|edit| is_listed(&edit.path)).map(field).collect();
+    Change { action: action.to_owned(), about: name.into(), fields }
+}
+
+impl From<&Step> for Change {
+    fn from(step: &Step) -> Self {
+        let edits = if step.action == Action::Change { differences(&step.found, &step.wanted) } else { Vec::new() };
+        change(step.action, &step.name, &edits)
+    }
+}
+
+fn change_of(object: &Object, part: &Part) -> Option<Change> {
+    let name = &object.name;
+    let edits = || part.edits(object);
+    match (part.creates(object), part.deletes) {
+        (true, true) => None,
+        (true, false) => Some(change(Action::Create, name, &edits())),
+        (false, true) => Some(change(Action::Delete, name, &differences(&object.before_deletion(), &Fields::new()))),
+        // The slot of a pod that is deleted stays.
+        (false, false)
+            if crate::kinds::is_derived(&object.key) && edits().iter().any(|it| it.path.contains("placement")) =>
+        {
+            Some(change(Action::Delete, name, &[]))
+        }
+        (false, false) => Some(change(Action::Change, name, &edits())).filter(|change| !change.fields.is_empty()),
+    }
+}
+
+fn summary(changes: &[Change]) -> String {
+    let Some(first) = changes.first() else { return String::new() };
+    let detail = match &first.fields[..] {
+        _ if first.action != "changed" => String::new(),
+        [Field { path, from: Some(from), to: Some(to) }] if from != to && from.len().max(to.len()) <= 40 => {
+            format!(": {} {from} -> {to}", path.rsplit('.').next().unwrap_or(path))
+        }
+        [one] => format!(": {}", one.path),
+        several => format!(": {} fields", several.len()),
+    };
+    let more = if changes.len() > 1 { format!(", and {} more", changes.len() - 1) } else { String::new() };
+    format!("{} {}{detail}{more}", first.action, first.about)
+}
+
+impl History {
+    /// What an operation did to the objects that the caller may see, with their fields. `None` if that is nothing.
+    #[must_use]
+    pub fn item(&self, operation: &Operation, rights: Rights<'_>) -> Option<Item> {
+        let mut parts: Vec<_> = by_name(operation, &self.objects).into_values().flatten().collect();
+        // The summary names the first: a namespace before its workloads, and those before what they use.
+        parts.sort_by_key(|(object, _)| [0, 3, 4, 2, 1, 1, 5].get(usize::from(rank(object.key.kind()))));
+        let visible = parts.into_iter().filter(|(object, _)| rights(object));
+        let changes: Vec<Change> = visible.filter_map(|(object, part)| change_of(object, part)).collect();
+        let (time_ms, summary) = (operation.stamp.millis(), summary(&changes));
+        (!changes.is_empty()).then(|| Item {
+            id: operation.id.clone(),
+            time: skein_values::time::rfc3339(time_ms),
+            time_ms,
+            user: operation.user.clone(),
+            machine: self.machine(&operation.node),
+            tool: operation.tool.clone(),
+            summary: operation.reason.as_ref().map_or_else(|| summary.clone(), |why| format!("{summary} ({why})")),
+            changes,
+            merge: None,
+        })
+    }
+
+    /// What differs from `since_ms`, whoever changed it.
+    #[must_use]
+    pub fn diff(&self, since_ms: u64, rights: Rights<'_>) -> List<Change> {
+        let mut parts: BTreeMap<usize, Part> = BTreeMap::new();
+        for (place, part) in self.operations.iter().flat_map(|operation| &operation.parts) {
+            let (object, sum) = (&self.objects[*place], parts.entry(*place).or_default());
+            sum.writes.extend(part.writes.iter().filter(|write| object.writes[**write].stamp.millis() >= since_ms));
+            sum.writes.sort_unstable();
+            sum.deletes |= part.deletes;
+        }
+        let mut list = List { items: Vec::new(), warnings: Vec::new() };
+        for (place, part) in parts {
+            let object = &self.objects[place];
+            if !rights(object) || object.deleted_ms.is_some_and(|ms| ms < since_ms) {
+                continue;
+            }
+            list.items.extend(change_of(object, &part));
+            let recent = object.writes.iter().filter(|write| write.stamp.millis() >= since_ms).count();
+            if object.has_gaps && recent >= skein_crdt_state::checkpoint::COMPACT_AFTER {
+                list.warnings
+                    .push(format!("{} was written so often that its history does not reach that far", object.name));
+            }
+        }
+        let reach_ms = self.facts.horizon_ms.max(self.facts.policy.emptied_ms);
+        if since_ms <= reach_ms || self.facts.policy.until_ms(since_ms) <= self.facts.wall_ms {
+            list.warnings
+                .push("the trash does not reach that far, so objects that were deleted may be missing".to_owned());
+        }
+        list
+    }
+
+    /// The fields of an object, each with its last write.
+    #[must_use]
+    pub fn blame(&self, object: &Object) -> Vec<Blame> {
+        let line = |(path, value): (&skein_crdt_state::LeafPath, &Scalar)| {
+            let value = if is_element(path) { String::new() } else { show(&object.name, path, value) };
+            let line = Blame { path: path.to_string(), value, ..Blame::default() };
+            let write = object.writes.iter().find(|write| Some(&write.id) == object.authors.get(path));
+            let Some(Operation { user, tool, node, stamp, .. }) = write.map(Operation::of) else { return line };
+            Blame { user, tool, machine: self.machine(&node), time_ms: stamp.millis(), ..line }
+        };
+        object.fields.iter().filter(|(path, _)| is_listed(path)).map(line).collect()
+    }
+
+    /// The trash with the key of each object, oldest first.
+    #[must_use]
+    pub fn trash(&self, rights: Rights<'_>) -> Vec<(&ObjectKey, Trashed)> {
+        let mut all = Vec::new();
+        for operation in &self.operations {
+            let deleted =
+                operation.parts.iter().filter(|(_, part)| part.deletes).map(|(place, _)| &self.objects[*place]);
+            for object in deleted.filter(|object| rights(object)) {
+                let Some(deleted_ms) = object.deleted_ms else { continue };
+                let trashed = Trashed {
+                    about: (&object.name).into(),
+                    operation: operation.id.clone(),
+                    user: operation.user.clone(),
+                    deleted_ms,
+                    until_ms: self.facts.policy.until_ms(deleted_ms),
+                    bytes: object.bytes,
+                    missing: object.why_incomplete(&object.fields),
+                    data: None,
+                };
+                all.push((&object.key, trashed));
+            }
+        }
+        all
+    }
+}

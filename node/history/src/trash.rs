@@ -1,0 +1,295 @@
+//! The trash: the last state of the objects that this node has removed.
+//!
+//! 1. It is not replicated, so no node depends on another's expiry. A node asks peers for what it lacks when it is read.
+//! 2. An entry reaches the disk in the batch that removes its object. So a crash cannot lose one and keep the other.
+//! 3. It keeps what people made, and claims. What skein's controllers make, they make again.
+//! 4. Entries go after [`Policy::days`], and beyond [`MAX_BYTES`], oldest first. The time of the newest that went is kept, so that an
+//!    undo knows when it would bring back only a part.
+//! 5. External values stay sealed. A Secret's are dropped by a key rotation, which is how an administrator makes sure that a secret is
+//!    gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use skein_crdt_state::blob::BlobId;
+use skein_crdt_state::object::PastChange;
+use skein_crdt_state::store::Removed;
+use skein_crdt_state::{EpochId, Keyring, LeafPath, Message, ObjectKey, ObjectState, Record, Scalar, Sealed, Store};
+use skein_crdt_state::{Hlc, WriteId};
+
+use crate::Cuts;
+use crate::kinds::{CLAIM, SECRET, is_recorded, why_final};
+
+/// Its table on disk: an object's key -> its [`Entry`], with a checksum.
+pub const TABLE: &str = "trash";
+/// The most bytes of entries.
+pub const MAX_BYTES: usize = 64 << 20;
+/// The default of [`Policy::days`].
+pub const DEFAULT_DAYS: u32 = 7;
+/// The ConfigMap in `kube-system` whose key [`EMPTIED_KEY`] is written to empty every node's trash.
+pub const EMPTIED_NAME: &str = "skein-trash";
+/// See [`EMPTIED_NAME`].
+pub const EMPTIED_KEY: &str = "emptied";
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// The rows that hold no object. No key has a space.
+const HORIZON_ROW: &[u8] = b" horizon";
+const CUTS_ROW: &[u8] = b" cuts";
+const CHECK_BYTES: usize = 8;
+
+/// External values by their ids.
+pub(crate) type Values = BTreeMap<BlobId, Arc<str>>;
+
+/// How long deleted things are kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Policy {
+    /// For how many days; 0 keeps nothing.
+    pub days: u32,
+    /// When the trash was last emptied, in Unix milliseconds.
+    pub emptied_ms: u64,
+}
+
+impl Policy {
+    /// When something that was deleted then expires.
+    #[must_use]
+    pub fn until_ms(&self, deleted_ms: u64) -> u64 {
+        deleted_ms.saturating_add(u64::from(self.days) * DAY_MS)
+    }
+
+    pub(crate) fn keeps(&self, deleted_ms: u64, wall_ms: u64) -> bool {
+        self.days > 0 && deleted_ms > self.emptied_ms && wall_ms < self.until_ms(deleted_ms)
+    }
+}
+
+/// An object's fields and changes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Content {
+    pub(crate) leaves: BTreeMap<LeafPath, (Scalar, WriteId)>,
+    pub(crate) changes: Vec<PastChange>,
+}
+
+impl Content {
+    pub(crate) fn of(object: &ObjectState) -> Self {
+        let leaves = object.leaves().iter().map(|(path, leaf)| {
+            // Of concurrent bindings of a claim, the first counts.
+            let first = leaf.others.iter().min_by_key(|other| (other.stamp, other.write));
+            let first = first.filter(|first| matches!(&**path, "$node" | "$volume") && first.stamp < leaf.stamp);
+            (path.clone(), first.map_or((leaf.value.clone(), leaf.write), |it| (it.value.clone(), it.write)))
+        });
+        Content { leaves: leaves.collect(), changes: object.past_changes() }
+    }
+}
+
+/// A deleted object.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Entry {
+    pub(crate) key: ObjectKey,
+    pub(crate) deleted_ms: u64,
+    /// Equal on nodes that have the same changes and values of it.
+    version: u64,
+    /// The encoded [`Content`], which takes a fraction of the memory.
+    content: Arc<[u8]>,
+    values: Option<Sealed>,
+}
+
+impl Entry {
+    /// What tells a peer that it need not send this entry.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.content.len() + self.values.as_ref().map_or(0, Sealed::bytes)
+    }
+
+    pub(crate) fn content(&self) -> Option<Content> {
+        postcard::from_bytes(&self.content).ok()
+    }
+
+    /// Its external values, unless they were dropped or rule 5 says that they should have been.
+    pub(crate) fn values(&self, keyring: &Keyring, epoch: EpochId) -> Option<Values> {
+        let sealed = self.values.as_ref().filter(|sealed| !self.is_secret() || sealed.epoch() == epoch)?;
+        postcard::from_bytes(&sealed.open_bytes(keyring, self.key.to_string().as_bytes()).ok()?).ok()
+    }
+
+    fn is_secret(&self) -> bool {
+        self.key.kind().as_str() == SECRET
+    }
+
+    fn with_values(mut self, store: &Store, values: Option<&Values>) -> Self {
+        // The latest epoch's key may not be here yet, and a Secret must not be kept under an earlier one.
+        let epoch = if self.is_secret() { latest_epoch(store).0 } else { store.current_epoch() };
+        let clear = values.filter(|values| !values.is_empty()).and_then(|values| postcard::to_stdvec(values).ok());
+        let about = self.key.to_string();
+        self.values = clear.and_then(|clear| Sealed::seal_bytes(store.keyring(), epoch, about.as_bytes(), &clear));
+        let count = values.filter(|_| self.values.is_some()).map_or(0, BTreeMap::len);
+        let hash = Sha256::new().chain_update(about).chain_update(&self.content).chain_update(count.to_string());
+        self.version = hash.finalize().first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
+        self
+    }
+}
+
+/// The latest epoch that this node has learned of, and when it began.
+pub(crate) fn latest_epoch(store: &Store) -> (EpochId, Hlc) {
+    store.rotations().last().map_or((store.keyring().founding(), Hlc(0)), |last| (last.epoch, last.stamp))
+}
+
+/// Whether the trash takes an object (rule 3).
+pub(crate) fn takes(key: &ObjectKey, creation: Option<&str>) -> bool {
+    let is_skeins = creation.is_some_and(|message| Message::parse(message).is_by_skein());
+    is_recorded(key.kind()) && why_final(key).is_none() && (!is_skeins || key.kind().as_str() == CLAIM)
+}
+
+/// A node's trash, and its record of [`Cuts`]. Callers drain the [`Record`]s to persist.
+#[derive(Debug, Default)]
+pub struct Trash {
+    entries: BTreeMap<ObjectKey, Arc<Entry>>,
+    by_age: BTreeSet<(u64, ObjectKey)>,
+    bytes: usize,
+    /// The latest deletion whose entry has gone, in Unix milliseconds.
+    pub(crate) horizon_ms: u64,
+    pub(crate) cuts: Cuts,
+    are_cuts_unsaved: bool,
+    records: Vec<Record>,
+}
+
+impl Trash {
+    /// Loads the rows of [`TABLE`], as keys and values. Also returns the corrupt ones, which it removes.
+    pub fn restore(rows: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> (Self, Vec<(Vec<u8>, Vec<u8>)>) {
+        let (mut trash, mut corrupt) = (Trash::default(), Vec::new());
+        for (key, value) in rows {
+            let read = match &key[..] {
+                HORIZON_ROW => read_row(&key, &value).map(|ms| trash.horizon_ms = ms),
+                CUTS_ROW => read_row(&key, &value).map(|cuts| trash.cuts = cuts),
+                _ => read_row(&key, &value).map(|entry| trash.index(entry)),
+            };
+            if read.is_none() {
+                trash.records.push(Record { table: TABLE, key: key[..].into(), value: None });
+                corrupt.push((key, value));
+            }
+        }
+        (trash, corrupt)
+    }
+
+    /// Keeps an object that the store has removed, if the rules say so.
+    pub fn put(&mut self, store: &Store, removed: &Removed, policy: Policy, wall_ms: u64) {
+        let (object, key) = (&removed.object, removed.object.key());
+        let creation = object.births().next().and_then(|id| object.changes().get(&id));
+        // Without its tombstone, it was deleted at some time since its last change.
+        let earliest = removed.deleted_at.unwrap_or(object.newest());
+        let deleted_ms = removed.deleted_at.map_or(wall_ms, Hlc::millis);
+        let is_kept = policy.keeps(deleted_ms, wall_ms) && earliest.millis() > policy.emptied_ms;
+        if !is_kept || !takes(key, creation.map(|change| &*change.message)) {
+            return;
+        }
+        let Ok(content) = postcard::to_stdvec(&Content::of(object)) else { return };
+        let entry = Entry { key: key.clone(), deleted_ms, version: 0, content: content.into(), values: None };
+        let has_values = !entry.is_secret() || earliest > latest_epoch(store).1;
+        self.insert(entry.with_values(store, has_values.then_some(&removed.external_values)));
+        self.expire(policy, wall_ms);
+    }
+
+    /// Drops what is too old, and what exceeds the bound.
+    pub fn expire(&mut self, policy: Policy, wall_ms: u64) {
+        let before = self.horizon_ms;
+        while let Some((deleted_ms, key)) = self.by_age.first().cloned() {
+            if self.bytes <= MAX_BYTES && policy.keeps(deleted_ms, wall_ms) {
+                break;
+            }
+            self.remove(&key);
+            self.records.push(Record { table: TABLE, key: key.to_string().into_bytes().into(), value: None });
+            self.horizon_ms = self.horizon_ms.max(deleted_ms);
+        }
+        if self.horizon_ms != before {
+            self.records.extend(row(HORIZON_ROW, &self.horizon_ms));
+        }
+    }
+
+    /// When [`Trash::expire`] has something to do next, in Unix milliseconds.
+    #[must_use]
+    pub fn next_expiry_ms(&self, policy: Policy) -> Option<u64> {
+        self.by_age.first().map(|(deleted_ms, _)| policy.until_ms(*deleted_ms))
+    }
+
+    /// After a rotation: drops the values of Secrets, and seals the others again.
+    pub fn rotate(&mut self, store: &Store) {
+        let (latest, current) = (latest_epoch(store).0, store.current_epoch());
+        let is_outdated = |entry: &&Arc<Entry>| {
+            let wanted = if entry.is_secret() { latest } else { current };
+            entry.values.as_ref().is_some_and(|sealed| sealed.epoch() != wanted)
+        };
+        for entry in self.entries.values().filter(is_outdated).cloned().collect::<Vec<_>>() {
+            let values = entry.values(store.keyring(), latest);
+            // Its key may still arrive.
+            if values.is_some() || entry.is_secret() {
+                self.insert(Entry::clone(&entry).with_values(store, values.as_ref()));
+            }
+        }
+    }
+
+    /// All entries.
+    pub fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.entries.values()
+    }
+
+    /// The epochs under which the values of Secrets are sealed.
+    pub fn secret_epochs(&self) -> impl Iterator<Item = EpochId> {
+        self.entries().filter(|entry| entry.is_secret()).filter_map(|entry| Some(entry.values.as_ref()?.epoch()))
+    }
+
+    /// The cuts, to be changed.
+    pub fn cuts_mut(&mut self) -> &mut Cuts {
+        &mut self.cuts
+    }
+
+    /// Has the cuts written with the next batch. They are not worth a flush of their own.
+    pub fn save_cuts(&mut self) {
+        self.are_cuts_unsaved = true;
+    }
+
+    /// What must be written to disk since the last call. `is_writing`: other records go there anyway.
+    pub fn drain_records(&mut self, is_writing: bool) -> Vec<Record> {
+        if is_writing && std::mem::take(&mut self.are_cuts_unsaved) {
+            self.records.extend(row(CUTS_ROW, &self.cuts));
+        }
+        std::mem::take(&mut self.records)
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        self.remove(&entry.key);
+        self.records.extend(row(entry.key.to_string().as_bytes(), &entry));
+        self.index(entry);
+    }
+
+    fn index(&mut self, entry: Entry) {
+        self.bytes += entry.bytes();
+        self.by_age.insert((entry.deleted_ms, entry.key.clone()));
+        self.entries.insert(entry.key.clone(), Arc::new(entry));
+    }
+
+    fn remove(&mut self, key: &ObjectKey) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.bytes -= entry.bytes();
+            self.by_age.remove(&(entry.deleted_ms, key.clone()));
+        }
+    }
+}
+
+fn check(key: &[u8], body: &[u8]) -> Vec<u8> {
+    Sha256::new().chain_update(key).chain_update(body).finalize()[..CHECK_BYTES].to_vec()
+}
+
+fn row(key: &[u8], value: &impl Serialize) -> Option<Record> {
+    let mut value = postcard::to_stdvec(value).ok()?;
+    value.extend(check(key, &value));
+    Some(Record { table: TABLE, key: key.into(), value: Some(value.into()) })
+}
+
+fn read_row<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Option<T> {
+    let (body, found) = value.split_at_checked(value.len().checked_sub(CHECK_BYTES)?)?;
+    postcard::from_bytes(body).ok().filter(|_| found == check(key, body))
+}

@@ -1,0 +1,443 @@
+//! Plans an undo: for each name that an operation touched, the write that gives it its earlier state.
+//!
+//! 1. A field is put back only if it still has the value that the operation gave it. Otherwise it is left alone, and named.
+//! 2. An object that the operation created is deleted only if no person has changed it since. A namespace or a definition is deleted
+//!    only if that takes nothing else along.
+//! 3. What cannot return is listed as missing, so that the caller can stop before it changes anything.
+//! 4. What is already as it was needs no step. So an undo that was interrupted can be planned again.
+//! 5. Owners return with new uids. References to them are written last, since the collector deletes what names an unknown owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use skein_crdt_state::object::FieldEdit;
+use skein_crdt_state::{Edit, ObjectKey, Scalar, layout};
+use skein_model::custom::{self, DEFINITION_KIND};
+use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
+
+use crate::kinds::{NAMESPACE, Name, is_derived, rank, why_final, why_fixed};
+use crate::object::{DELETION_TIMESTAMP, Fields, Object, differences, is_element, is_kept, is_owner_reference};
+use crate::object::{is_same, is_shown, set};
+use crate::operation::{Operation, Part, by_name};
+use crate::{History, helm, trash};
+
+/// The hidden fields that return with an object: who manages its fields, a custom object's status and finalizers, a Job's result.
+const NOTES: [&str; 7] = ["$applied", "$released", "$owners", "$status", "$finalizers", "$end", "$runs"];
+/// Those that say where a PersistentVolume has its folder.
+const HOME_NOTES: [&str; 3] = ["$node", "$round", "$made"];
+/// The most fields that a message names.
+const MAX_NAMED: usize = 3;
+
+/// What a step does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Creates the next incarnation.
+    Create,
+    /// Changes fields.
+    Change,
+    /// Deletes the object.
+    Delete,
+}
+
+/// One write of an undo.
+#[derive(Debug, Clone)]
+pub struct Step {
+    /// What it does.
+    pub action: Action,
+    /// To which object.
+    pub name: Name,
+    /// The incarnation that returns, changes or goes.
+    pub key: ObjectKey,
+    /// That incarnation's fields as they are, or were last.
+    pub found: Fields,
+    /// The fields that it is to have.
+    pub wanted: Fields,
+    /// The field manager to write as, so that the tool that made the object can go on managing it.
+    pub manager: (String, skein_crdt_state::Operation),
+}
+
+impl Step {
+    /// The object that a creation sends, without name, status and owners.
+    #[must_use]
+    pub fn object(&self) -> Value {
+        let marks = [NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION];
+        // No pod can be created with the first, and the others describe the volume that a claim had.
+        let is_past = |path: &str| {
+            path.starts_with("spec.ephemeralContainers")
+                || (self.name.is_claim() && marks.iter().any(|it| path.contains(it)))
+        };
+        json_of(&self.wanted, |path| !is_owner_reference(path) && !is_past(path))
+    }
+
+    /// The merge patch that a change sends. It removes owners, and adds none.
+    #[must_use]
+    pub fn patch(&self) -> Value {
+        let has_owners = self.owners().is_some();
+        let [from, to] =
+            [&self.found, &self.wanted].map(|it| json_of(it, |path| !has_owners || !is_owner_reference(path)));
+        merge_patch(&from, &to)
+    }
+
+    /// The merge patch that gives it its owners, if it has any.
+    #[must_use]
+    pub fn owners(&self) -> Option<Value> {
+        let owners = layout::unflatten(self.wanted.iter().filter(|(path, _)| is_owner_reference(path)));
+        owners["metadata"]["ownerReferences"][0].is_object().then_some(owners)
+    }
+
+    /// The version in which a custom object is stored.
+    #[must_use]
+    pub fn api_version(&self) -> &str {
+        self.found.get("apiVersion").and_then(Scalar::as_str).unwrap_or("")
+    }
+
+    /// The edits of hidden fields that go with the write.
+    #[must_use]
+    pub fn notes(&self) -> Vec<Edit> {
+        let none = Fields::new();
+        let edits = differences(if self.action == Action::Create { &none } else { &self.found }, &self.wanted);
+        let notes = edits.into_iter().filter(|edit| is_note(&edit.path) && edit.to.as_ref().is_none_or(is_kept));
+        let is_volume = self.action == Action::Create && self.name.kind.as_str() == "PersistentVolume";
+        let home = self.found.iter().filter(|(path, _)| is_volume && HOME_NOTES.contains(&&***path));
+        let home = home.map(|(path, value)| Edit::set(path, value.clone()));
+        notes.map(|edit| Edit { path: edit.path, value: edit.to }).chain(home).collect()
+    }
+}
+
+fn json_of(fields: &Fields, keeps: impl Fn(&str) -> bool) -> Value {
+    let mut object = layout::unflatten(fields.iter().filter(|(path, _)| is_shown(path) && keeps(path)));
+    let finalizers = custom::finalizers::list(fields.iter());
+    if !finalizers.is_empty() {
+        object["metadata"]["finalizers"] = finalizers.into();
+    }
+    object
+}
+
+/// The JSON merge patch from one value to another. Metadata is never removed as a whole, since it holds the name.
+#[must_use]
+pub fn merge_patch(from: &Value, to: &Value) -> Value {
+    let (Value::Object(from), Value::Object(to)) = (from, to) else { return to.clone() };
+    let gone = from.iter().filter(|(field, _)| !to.contains_key(*field)).map(|(field, old)| {
+        (field.clone(), if field == "metadata" { merge_patch(old, &json!({})) } else { Value::Null })
+    });
+    let set = to.iter().filter(|(field, value)| from.get(*field) != Some(value));
+    gone.chain(set.map(|(field, value)| (field.clone(), merge_patch(from.get(field).unwrap_or(&Value::Null), value))))
+        .collect()
+}
+
+fn is_note(path: &str) -> bool {
+    NOTES.iter().any(|note| path.starts_with(note))
+}
+
+/// How to undo an operation.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    /// The writes, in order.
+    pub steps: Vec<Step>,
+    /// What was changed since, in words.
+    pub left_alone: Vec<String>,
+    /// What cannot return, in words.
+    pub missing: Vec<String>,
+    /// The objects that are to return but are still being deleted.
+    pub terminating: Vec<Name>,
+    /// The deleted incarnations that the steps may refer to: their uids, and their names.
+    former_uids: BTreeMap<String, Name>,
+}
+
+impl Plan {
+    /// The uids of deleted objects that occur in an object, with their names.
+    #[must_use]
+    pub fn former_uids_in(&self, object: &Value) -> Vec<(&str, &Name)> {
+        match object {
+            Value::Array(elements) => elements.iter().flat_map(|it| self.former_uids_in(it)).collect(),
+            Value::Object(fields) => fields.values().flat_map(|it| self.former_uids_in(it)).collect(),
+            Value::String(text) => {
+                self.former_uids.get_key_value(text).map(|(uid, it)| (&**uid, it)).into_iter().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// What an operation did to a name, over all its incarnations.
+struct Effect<'a> {
+    first: &'a Object,
+    last: &'a Object,
+    existed: bool,
+    remains: bool,
+    edits: Vec<FieldEdit>,
+}
+
+impl<'a> Effect<'a> {
+    fn of(parts: &[(&'a Object, &Part)]) -> Option<Self> {
+        let ((first, first_part), (last, last_part)) = (*parts.first()?, *parts.last()?);
+        let mut edits = first_part.edits(first);
+        helm::recall(&first.fields, &mut edits);
+        if parts.len() > 1 {
+            let (mut before, mut after) = (first.before_deletion(), Fields::new());
+            edits.into_iter().for_each(|edit| set(&mut before, &edit.path, edit.from));
+            last_part.edits(last).into_iter().for_each(|edit| set(&mut after, &edit.path, edit.to));
+            edits = differences(&before, &after);
+        }
+        edits.retain(|edit| is_shown(&edit.path) || is_note(&edit.path));
+        Some(Effect { first, last, existed: !first_part.creates(first), remains: !last_part.deletes, edits })
+    }
+}
+
+impl History {
+    /// Plans the undo of an operation.
+    #[must_use]
+    pub fn undo(&self, operation: &Operation) -> Plan {
+        let deleted = self.objects.iter().filter(|it| it.deleted_ms.is_some() || it.deletion().is_some());
+        let former_uids = deleted.map(|it| (it.key.uid(&self.facts.cluster).to_string(), it.name.clone())).collect();
+        let mut planner = Planner { history: self, operation, plan: Plan { former_uids, ..Plan::default() } };
+        for (name, parts) in by_name(operation, &self.objects) {
+            let Some(effect) = Effect::of(&parts) else { continue };
+            let key = &effect.first.key;
+            match if effect.existed && effect.remains { why_fixed(key) } else { why_final(key) } {
+                // The workload has made its successor already.
+                Some(why) if is_derived(key) => planner.plan.left_alone.push(format!("{name}: {why}")),
+                Some(why) => planner.plan.missing.push(format!("{name} cannot be undone: {why}")),
+                None => planner.name(name, &effect),
+            }
+        }
+        planner.finish()
+    }
+}
+
+struct Planner<'a> {
+    history: &'a History,
+    operation: &'a Operation,
+    plan: Plan,
+}
+
+impl Planner<'_> {
+    fn name(&mut self, name: &Name, effect: &Effect<'_>) {
+        let current = self.history.current(name);
+        let is_terminating = current.is_some_and(|it| it.fields.contains_key(DELETION_TIMESTAMP));
+        match (effect.existed, effect.remains, current) {
+            (false, false, _) | (false, true, None) => {}
+            (false, true, Some(_)) if is_terminating => {}
+            (false, true, Some(current)) => self.delete(effect, current),
+            (true, true, None) => self.plan.left_alone.push(format!("{name} was deleted since")),
+            (true, true, Some(current)) => self.change(effect, current),
+            (true, false, Some(current)) if current.key != effect.last.key && !is_terminating => {
+                self.compare(effect, current);
+            }
+            (true, false, current) => {
+                self.plan.terminating.extend(current.map(|_| name.clone()));
+                self.create(effect);
+            }
+        }
+    }
+
+    fn step(&mut self, action: Action, object: &Object, wanted: Fields, by: &Object) {
+        let own = by.writes.iter().rfind(|write| Operation::of(write).id == self.operation.id);
+        // Of a creation, the tool that wrote most of the fields.
+        let mut counts = BTreeMap::new();
+        by.authors.iter().filter(|(path, _)| is_shown(path)).for_each(|(_, id)| *counts.entry(id).or_insert(0) += 1);
+        let main = by.writes.iter().max_by_key(|write| counts.get(&write.id));
+        let write = if action == Action::Create { main } else { own };
+        let manager = write.map_or_else(|| ("skein".to_owned(), Default::default()), crate::Write::manager);
+        let (name, key, found) = (object.name.clone(), object.key.clone(), object.fields.clone());
+        self.plan.steps.push(Step { action, name, key, found, wanted, manager });
+    }
+
+    /// A deleted object's fields before the operation.
+    fn earlier(effect: &Effect<'_>) -> Fields {
+        let mut fields = effect.first.before_deletion();
+        effect.edits.iter().for_each(|edit| set(&mut fields, &edit.path, edit.from.clone()));
+        fields.retain(|path, _| is_shown(path) || is_note(path));
+        fields
+    }
+
+    fn create(&mut self, effect: &Effect<'_>) {
+        let (object, wanted) = (effect.first, Self::earlier(effect));
+        match object.why_incomplete(&wanted) {
+            Some(why) => self.plan.missing.push(format!("{}: {why}", object.name)),
+            None => self.step(Action::Create, object, wanted, object),
+        }
+    }
+
+    /// A deleted object exists again: an earlier attempt has brought it back, or someone has made another.
+    fn compare(&mut self, effect: &Effect<'_>, current: &Object) {
+        let earlier = Self::earlier(effect);
+        let differs = |edit: &FieldEdit| is_shown(&edit.path) && !is_incidental(&edit.path);
+        let changed: Vec<FieldEdit> = differences(&earlier, &current.fields).into_iter().filter(differs).collect();
+        if !changed.is_empty() {
+            let fields = named(changed.iter().map(|edit| &*edit.path));
+            self.plan.left_alone.push(format!("{} exists again, with another {fields}", current.name));
+        } else if current.owners().is_empty() && !effect.first.owners().is_empty() {
+            let mut wanted = current.fields.clone();
+            wanted.extend(earlier.into_iter().filter(|(path, _)| is_owner_reference(path)));
+            self.step(Action::Change, current, wanted, current);
+        }
+    }
+
+    fn delete(&mut self, effect: &Effect<'_>, current: &Object) {
+        let made: Fields = effect.edits.iter().filter_map(|it| Some((it.path.clone(), it.to.clone()?))).collect();
+        let later = current
+            .writes
+            .iter()
+            .filter(|write| write.session.as_ref().is_some_and(|session| session.id != self.operation.id));
+        let touched: BTreeSet<&str> = later.flat_map(|write| &write.edits).map(|edit| &*edit.path).collect();
+        let counts = |path: &&str| touched.contains(path) && is_shown(path) && !is_incidental(path);
+        let differences = differences(&made, &current.fields);
+        let changed: Vec<&str> = differences.iter().map(|edit| &*edit.path).filter(counts).collect();
+        if changed.is_empty() {
+            return self.step(Action::Delete, current, Fields::new(), current);
+        }
+        let fields = named(changed.into_iter());
+        self.plan.left_alone.push(format!("{} is not deleted: {fields} was changed since", current.name));
+    }
+
+    fn change(&mut self, effect: &Effect<'_>, current: &Object) {
+        let (mut wanted, mut since, mut lost) = (current.fields.clone(), Vec::new(), Vec::new());
+        for FieldEdit { path, from, to } in &effect.edits {
+            let now = current.fields.get(path);
+            let is_as = |value: &Option<Scalar>| match is_element(path) && from.is_some() != to.is_some() {
+                true => now.is_some() == value.is_some(),
+                false => is_same(now, value.as_ref()),
+            };
+            match from {
+                Some(from) if !is_kept(from) => lost.push(&**path),
+                _ if is_as(from) => {}
+                _ if is_as(to) => set(&mut wanted, path, from.clone()),
+                _ => since.push(&**path),
+            }
+        }
+        // An element that was added stays whole if any of its fields has to.
+        let added = effect.edits.iter().filter(|edit| edit.from.is_none() && is_element(&edit.path));
+        for FieldEdit { path: element, .. } in added {
+            let is_within = |path: &str| path.starts_with(&**element);
+            if wanted.keys().any(|path| is_within(path)) {
+                let whole = current.fields.iter().filter(|(path, _)| is_within(path));
+                wanted.extend(whole.map(|(path, value)| (path.clone(), value.clone())));
+                since.retain(|path| !is_within(path));
+                since.push(element);
+            }
+        }
+        let name = &current.name;
+        [&mut since, &mut lost].into_iter().for_each(|paths| paths.retain(|path| is_shown(path)));
+        if !since.is_empty() {
+            self.plan.left_alone.push(format!("{name}: {} was changed since", named(since.into_iter())));
+        }
+        if !lost.is_empty() {
+            self.plan.missing.push(format!("{name}: the replaced value of {} is not kept", named(lost.into_iter())));
+        }
+        if differences(&current.fields, &wanted).iter().any(|edit| is_shown(&edit.path)) {
+            self.step(Action::Change, current, wanted, effect.last);
+        }
+    }
+
+    fn finish(mut self) -> Plan {
+        self.keep_containers();
+        self.need_containers();
+        self.relink_dependents();
+        let has_deletions = self.operation.parts.values().any(|part| part.deletes);
+        if has_deletions && self.operation.stamp.millis() <= self.history.facts.horizon_ms {
+            self.plan.missing.push("the trash has already dropped a part of what was deleted then".to_owned());
+        }
+        self.plan.steps.sort_by_key(|step| match step.action {
+            Action::Delete => (1, u8::MAX - rank(&step.name.kind)),
+            Action::Create | Action::Change => (0, rank(&step.name.kind)),
+        });
+        self.plan
+    }
+
+    fn names(&self, action: Action) -> BTreeSet<Name> {
+        self.plan.steps.iter().filter(|step| step.action == action).map(|step| step.name.clone()).collect()
+    }
+
+    /// Rule 2.
+    fn keep_containers(&mut self) {
+        let going = self.names(Action::Delete);
+        let stays = |it: &&Object| it.deleted_ms.is_none() && !going.contains(&it.name);
+        for object in self.history.objects.iter().filter(stays).filter(|it| trash::takes(&it.key, it.creation())) {
+            for container in containers(&object.name).filter(|container| going.contains(container)) {
+                let Some(place) = self.plan.steps.iter().position(|step| step.name == container) else { continue };
+                self.plan.steps.remove(place);
+                self.plan.left_alone.push(format!("{container} is not deleted: it holds {}", object.name));
+            }
+        }
+    }
+
+    /// An object cannot return without its namespace and its definition.
+    fn need_containers(&mut self) {
+        let (history, coming, mut absent) = (self.history, self.names(Action::Create), BTreeSet::new());
+        self.plan.steps.retain(|step| {
+            let is_absent = |container: &Name| !coming.contains(container) && history.current(container).is_none();
+            containers(&step.name).find(is_absent).map(|container| absent.insert(container)).is_none()
+        });
+        let advice = |container| format!("{container} was deleted since, and what was in it needs it; undo that first");
+        self.plan.missing.extend(absent.into_iter().map(advice));
+    }
+
+    /// Dependents that the collector has not reached yet must name their owners' new uids.
+    fn relink_dependents(&mut self) {
+        let (coming, changing) = (self.names(Action::Create), self.names(Action::Change));
+        if coming.is_empty() {
+            return;
+        }
+        let history = self.history;
+        let stays =
+            |it: &&Object| it.deleted_ms.is_none() && !coming.contains(&it.name) && !changing.contains(&it.name);
+        for object in history.objects.iter().filter(stays).filter(|it| why_fixed(&it.key).is_none()) {
+            let returns = |uid: &String| self.plan.former_uids.get(uid).is_some_and(|owner| coming.contains(owner));
+            if object.owners().iter().any(returns) {
+                self.step(Action::Change, object, object.fields.clone(), object);
+            }
+        }
+    }
+}
+
+impl Object {
+    /// Why these fields of a deleted object cannot return, if that is so.
+    pub(crate) fn why_incomplete(&self, fields: &Fields) -> Option<String> {
+        let lost: Vec<&str> =
+            fields.iter().filter(|(path, it)| is_shown(path) && !is_kept(it)).map(|(path, _)| &**path).collect();
+        let why = match self.key.kind().as_str() {
+            crate::kinds::SECRET => "a key rotation dropped it, or it was replaced",
+            _ => "it was replaced, or had reached none of the machines that were asked",
+        };
+        (!lost.is_empty()).then(|| format!("the value of {} is gone: {why}", named(lost.into_iter())))
+    }
+}
+
+/// Whether a field may differ between incarnations of what a person would call the same object.
+fn is_incidental(path: &str) -> bool {
+    let is_allocated = path.starts_with("spec.clusterIP") || path.ends_with(".nodePort");
+    is_owner_reference(path) || is_element(path) || is_allocated
+}
+
+/// The namespace and the definition that an object ends with.
+fn containers(name: &Name) -> impl Iterator<Item = Name> {
+    let root = |kind, name: &str| Name {
+        kind: skein_crdt_state::Kind::new(kind),
+        namespace: String::new(),
+        name: name.to_owned(),
+    };
+    let is_defined = custom::is_custom(&name.kind) && name.kind.as_str() != DEFINITION_KIND;
+    let namespace = (!name.namespace.is_empty()).then(|| root(NAMESPACE, &name.namespace));
+    namespace.into_iter().chain(is_defined.then(|| root(DEFINITION_KIND, name.kind.as_str())))
+}
+
+fn named<'a>(paths: impl ExactSizeIterator<Item = &'a str>) -> String {
+    let more = paths.len().saturating_sub(MAX_NAMED);
+    let named = paths.take(MAX_NAMED).collect::<Vec<_>>().join(", ");
+    if more == 0 { named } else { format!("{named} and {more} more") }
+}
+
+/// Replaces the uids of deleted objects by those of their successors. `None` stands for one that has none: references to it as an
+/// owner are dropped.
+pub fn rewrite_uids(value: &mut Value, successors: &BTreeMap<&str, Option<String>>) {
+    if let Some(Value::Array(owners)) = value.get_mut("ownerReferences") {
+        owners.retain(|owner| owner["uid"].as_str().and_then(|uid| successors.get(uid)) != Some(&None));
+    }
+    match value {
+        Value::Array(elements) => elements.iter_mut().for_each(|element| rewrite_uids(element, successors)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| rewrite_uids(field, successors)),
+        Value::String(text) => successors.get(&**text).into_iter().flatten().for_each(|uid| text.clone_from(uid)),
+        _ => {}
+    }
+}
