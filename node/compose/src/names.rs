@@ -25,6 +25,8 @@ pub(crate) const STOPPED: &str = "compose.skein.dev/stopped";
 pub(crate) const START_AFTER: &str = "skein.dev/start-after";
 pub(crate) const FIXED_ADDRESS: &str = "skein.dev/fixed-address";
 pub(crate) const ENGINE: &str = "skein.dev/engine";
+/// The annotation of a workload that is rolled back if its update fails.
+pub(crate) const ROLLBACK: &str = "skein.dev/rollback";
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Leaves room for a suffix within the 63 characters of a label.

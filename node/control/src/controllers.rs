@@ -3,7 +3,7 @@
 //! The leader of a component runs [`reconcile`]. Its writes merge with those of any other leader. The correctness of a single pod depends
 //! only on the agents.
 
-use skein_crdt_state::{Edit, NameKey, ObjectKey};
+use skein_crdt_state::{Edit, NameKey, ObjectKey, Store};
 use skein_gossip::Instant;
 use skein_model::lease;
 use skein_model::objects::partition::PartitionPolicy;
@@ -17,6 +17,7 @@ mod builder;
 mod cron_job;
 mod daemon_set;
 mod deployment;
+pub mod drill;
 mod explain;
 mod garbage;
 mod handover;
@@ -29,6 +30,7 @@ mod refill;
 mod replica_set;
 mod replication_controller;
 mod revision;
+mod rollback;
 mod stateful_set;
 pub mod status;
 mod unchanged;
@@ -45,6 +47,8 @@ pub use kind::WorkloadKind;
 pub use kind::complete_template;
 use rebalance::Rebalancer;
 pub use replica_set::status as replica_set_status;
+use rollback::Trials;
+pub(crate) use rollback::is_asked_for as asks_for_rollback;
 use unchanged::Unchanged;
 
 /// Maximum writes per plan. The next plan follows immediately with the rest.
@@ -70,6 +74,7 @@ pub struct ControllerState {
     unchanged: Unchanged,
     scalers: Scalers,
     rebalancer: Rebalancer,
+    trials: Trials,
 }
 
 /// One step of a plan.
@@ -133,6 +138,11 @@ pub fn reconcile(view: &View, notes: &mut ControllerState) -> Plan {
 /// Adds a move of one pod to a node that has none of its workload, if due. Unlike [`reconcile`], this depends on the leader's history.
 pub fn rebalance(view: &View, notes: &mut ControllerState, plan: &mut Plan) {
     notes.rebalancer.plan(view, plan);
+}
+
+/// Adds the rollbacks of failed rollouts that are due. This too depends on the leader's history: on who was unreachable when.
+pub fn roll_back(view: &View, store: &Store, notes: &mut ControllerState, plan: &mut Plan) {
+    notes.trials.plan(view, store, plan);
 }
 
 /// Whether this leader plans a workload. If it cannot grant leases, pods that need one would never start, and after a merge could displace

@@ -223,6 +223,8 @@ pub struct WorkloadView {
     pub has_network_claims: bool,
     /// Whether it is noted that one of its claims is replicated.
     pub has_copied_claims: bool,
+    /// Whether it has the annotation for automatic rollbacks.
+    pub asks_for_rollback: bool,
 }
 
 /// Slots whose pods are made from one template, such as those of a ReplicaSet.

@@ -278,9 +278,9 @@ const DEPLOY: Shape = Object(&[
 #[rustfmt::skip]
 const UPDATE: Shape = Object(&[
     part("parallelism", Kept(&Integer)), part("delay", Duration), part("order", OneOf(&["start-first", "stop-first"])),
-    row("failure_action", Text, "a failed update stops; `rollback` and `continue` are refused"),
-    idle("monitor", Duration, "a failed update stops"),
-    idle("max_failure_ratio", Number, "a failed update stops"),
+    row("failure_action", Text, "`pause` or `rollback`; `continue` is refused"),
+    idle("monitor", Duration, "skein decides by itself when an update has failed"),
+    idle("max_failure_ratio", Number, "skein decides by itself when an update has failed"),
 ]);
 
 #[rustfmt::skip]

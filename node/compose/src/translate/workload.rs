@@ -8,7 +8,7 @@ use super::container::patience_s;
 use super::{Pod, Translator, at};
 use crate::cluster::{Summary, annotation, fingerprint, is_workload, name_of};
 use crate::json::{Json as _, without_nulls};
-use crate::names::{self, ENGINE, HASH, PROJECT, START_AFTER, SUMMARY, WORKLOAD, label};
+use crate::names::{self, ENGINE, HASH, PROJECT, ROLLBACK, START_AFTER, SUMMARY, WORKLOAD, label};
 use crate::short::seconds;
 
 /// The retries of a Job whose completion others wait for.
@@ -92,6 +92,9 @@ impl Translator<'_> {
             replicas,
         };
         self.annotate(&mut object["metadata"]["annotations"], &deploy["labels"], &at(&name, "deploy.labels"));
+        if deploy["update_config"]["failure_action"] == "rollback" && !matches!(kind, Kind::Job(_)) {
+            object["metadata"]["annotations"][ROLLBACK] = "auto".into();
+        }
         object["metadata"]["annotations"][SUMMARY] = json!(summary).to_string().into();
         self.objects.push(object);
     }
@@ -124,12 +127,16 @@ impl Translator<'_> {
             }
         }
         let update = &service["deploy"]["update_config"];
-        if !update.is_null() && (kind != Kind::Deployment || (pod.is_exclusive && update["order"] == "start-first")) {
+        let is_all_honoured = kind == Kind::DaemonSet && update.entries().all(|(key, _)| key == "failure_action");
+        if !update.is_null()
+            && !is_all_honoured
+            && (kind != Kind::Deployment || (pod.is_exclusive && update["order"] == "start-first"))
+        {
             let what = "no effect: it needs restart: always, and no port or device that only one container can have";
             self.warn(&at(first, "deploy.update_config"), what);
         }
-        if !matches!(service["deploy"]["update_config"]["failure_action"].text(), "" | "pause") {
-            self.refuse(&at(first, "deploy.update_config.failure_action"), "a failed update stops, and waits for you");
+        if !matches!(update["failure_action"].text(), "" | "pause" | "rollback") {
+            self.refuse(&at(first, "deploy.update_config.failure_action"), "it takes pause or rollback");
         }
         if self.replicas(first) > 1 && !service["container_name"].is_null() {
             self.error(&at(first, "container_name"), "several replicas cannot have one name; remove it");

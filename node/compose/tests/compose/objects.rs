@@ -316,3 +316,17 @@ fn public_projects_have_objects_and_a_second_up_changes_nothing() {
         }
     }
 }
+
+#[test]
+fn a_service_whose_failed_update_is_to_be_undone_asks_for_a_rollback() {
+    let mut world = up(
+        "services:
+          web: {image: shop, restart: always, deploy: {update_config: {failure_action: rollback}}}
+          agent: {image: shop, deploy: {mode: global, update_config: {failure_action: rollback}}}
+          api: {image: shop, restart: always, deploy: {update_config: {failure_action: pause}}}",
+        &[],
+    );
+    let asked = [("Deployment", "web"), ("DaemonSet", "agent"), ("Deployment", "api")]
+        .map(|(kind, name)| world.get(kind, name)["metadata"]["annotations"]["skein.dev/rollback"].clone());
+    assert_eq!(asked, [json!("auto"), json!("auto"), Value::Null]);
+}

@@ -65,7 +65,7 @@ pub(super) struct PlanBuilder<'v> {
     /// Pods to place, the most important first.
     pub(super) pending_pods: Vec<PendingPod<'v>>,
     /// Pods whose slots are deleted or refilled.
-    leaving: Vec<Leaving<'v>>,
+    pub(super) leaving: Vec<Leaving<'v>>,
     /// How many pending pods create a slot. Each is a write, even if unschedulable.
     new_slots: usize,
     /// Whether work was left for the next plan.
@@ -283,7 +283,7 @@ fn place_all(
 
 impl PendingPod<'_> {
     /// The scheduling request, without volumes. `place` is the slot's name.
-    fn ask<'a>(&'a self, name: &'a str, place: &str) -> Ask<'a> {
+    pub(super) fn ask<'a>(&'a self, name: &'a str, place: &str) -> Ask<'a> {
         let PendingPod { needs, workload, avoid, data_nodes, .. } = *self;
         let index = place.parse().unwrap_or(0);
         Ask { name, index, needs, group: &self.group, workload, avoid, only: None, data_nodes }

@@ -19,7 +19,7 @@ use super::announced::ReportedConditions;
 use super::builder::{PendingPod, PlanBuilder, Target};
 use super::history::{self, History};
 use super::kind::WorkloadKind;
-use super::refill;
+use super::{refill, rollback};
 use crate::view::{PodSetView, SlotView, WorkloadView};
 
 mod explain;
@@ -128,7 +128,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
     rollout::scale_adopted(builder, deployment, &tally);
     rollout::wait_for_min_ready(builder, deployment);
     // An unfinished rollout may be rolled back, so a paused Deployment prunes nothing.
-    let limit = (!spec.paused).then_some(spec.revision_history_limit);
+    let limit = (!spec.paused).then(|| rollback::history_limit(view, workload, spec.revision_history_limit));
     let history = History { sets: deployment.replica_sets, change_cause: &spec.change_cause, limit };
     history::reconcile(builder, history, current);
     events(builder, deployment, &tally);

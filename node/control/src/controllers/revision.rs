@@ -5,10 +5,10 @@ use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::templated::RevisionedSpec;
 use skein_model::objects::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 
-use super::Step;
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::history::{self, History, annotation};
+use super::{Step, rollback};
 use crate::view::{PodSetView, WorkloadView};
 
 /// A template from which pods are made.
@@ -45,7 +45,7 @@ pub(super) fn in_force<'v>(
     if current.is_none() && valid {
         create(builder, workload, spec);
     }
-    let limit = Some(spec.revision_history_limit);
+    let limit = Some(rollback::history_limit(builder.view, workload, spec.revision_history_limit));
     history::reconcile(builder, History { sets: &workload.sets, change_cause: &spec.change_cause, limit }, current);
     match current {
         Some(set) => Some(Revision::of(set)),

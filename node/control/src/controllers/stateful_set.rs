@@ -18,7 +18,8 @@ use super::deployment::new_slot;
 use super::kind::WorkloadKind;
 use super::refill::{self, Condition};
 use super::revision::{self, Revision};
-use crate::view::{Availability, PodSetView, SlotView, View, WorkloadView};
+use super::rollback;
+use crate::view::{Availability, PodSetView, PodView, SlotView, View, WorkloadView};
 
 mod claims;
 mod explain;
@@ -56,6 +57,8 @@ struct StatefulSet<'v> {
     lingering: BTreeSet<u32>,
     /// Whether all reachable nodes have reported their pods.
     have_all_reported: bool,
+    /// Whether it is rolled back if its rollout fails.
+    rolls_back: bool,
 }
 
 /// Whether a pod is missing or surplus, in which case terminating pods matter.
@@ -81,7 +84,9 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
     }
     let have_all_reported =
         *builder.have_all_reported.get_or_init(|| builder.view.nodes.values().all(|node| node.reported || !node.alive));
-    let all = StatefulSet { key: &workload.key, spec, latest, before, places, lingering, have_all_reported };
+    let rolls_back = rollback::applies(builder.view, workload);
+    let all =
+        StatefulSet { key: &workload.key, spec, latest, before, places, lingering, have_all_reported, rolls_back };
     let sets: Vec<&PodSetView> = workload.sets.iter().collect();
     refill::note_data(builder, all.key, spec.common.data_nodes.as_ref(), &sets);
     let all_serve = all.fill(builder);
@@ -160,7 +165,11 @@ impl<'v> StatefulSet<'v> {
             return false;
         };
         let condition = refill::condition(builder.view, slot, &set.spec.template.needs);
-        let is_stuck = !self.spec.common.is_on_delete && slot.pod.as_ref().is_some_and(|pod| pod.is_failing());
+        // A rollback would wait for ever for the pod that never got ready.
+        let (view, gives_way) = (builder.view, self.rolls_back && template.key == self.latest.key);
+        let is_stuck =
+            |pod: &PodView| pod.is_failing() || (gives_way && !view.is_lost(&pod.node) && !view.is_ready(pod));
+        let is_stuck = !self.spec.common.is_on_delete && slot.pod.as_ref().is_some_and(is_stuck);
         let is_free = matches!(condition, Condition::Vacant | Condition::Ended) || is_stuck;
         if is_free && set.key != *template.key {
             builder.end_slot(slot, set, self.key);

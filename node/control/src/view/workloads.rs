@@ -20,7 +20,7 @@ use super::cache::{CachedObject, CachedObjects, CachedPod, CachedViews, Parsed};
 use super::changes::Changes;
 use super::failures::Failures;
 use super::{OwnerlessPodView, PodSetView, PodView, SlotView, ViewCache, WorkloadView};
-use crate::controllers::{WorkloadKind, complete_template};
+use crate::controllers::{WorkloadKind, asks_for_rollback, complete_template};
 use crate::view::uses_resources;
 
 /// A workload in a snapshot, or a pod that nothing owns.
@@ -172,7 +172,8 @@ impl WorkloadRefresh<'_> {
         }
         sets.iter_mut().for_each(|set| set.slots.sort_by_key(|slot| slot.number));
         let (has_network_claims, has_copied_claims) = (has_network_claims(object), has_copied_claims(object));
-        Some(WorkloadView { key, kind, spec, current, sets, has_network_claims, has_copied_claims })
+        let asks_for_rollback = kind.set_kind.is_some() && asks_for_rollback(object);
+        Some(WorkloadView { key, kind, spec, current, sets, has_network_claims, has_copied_claims, asks_for_rollback })
     }
 
     fn pod_set(&mut self, object: &ObjectState) -> Option<PodSetView> {

@@ -17,7 +17,7 @@ use skein_model::runtime::Capacity;
 use skein_model::slot::pod_name;
 use skein_model::status::{Bid, ContainerStatus, Event, NodeStatus, Phase, PodStatus};
 
-use crate::controllers::{ControllerState, Host, Plan, Step, own_pod, reconcile};
+use crate::controllers::{ControllerState, Host, Plan, Step, own_pod, reconcile, roll_back};
 use crate::view::{Availability, Component, PodView, Release, View, ViewCache};
 
 const NONCE: [u8; 32] = [7; 32];
@@ -297,6 +297,8 @@ impl World {
             "not looking at what is quiet changes a plan:\n{plan:#?}\n{again:#?}"
         );
         assert_eq!((plan.next, plan.is_cut), (again.next, again.is_cut));
+        let mut plan = plan;
+        roll_back(&view, &self.store, &mut self.notes, &mut plan);
         plan
     }
 

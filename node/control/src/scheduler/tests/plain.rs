@@ -132,7 +132,17 @@ fn view_of(nodes: Vec<NodeView>, there: &[There]) -> View {
 fn workload(key: ObjectKey, current: ObjectKey, sets: Vec<PodSetView>) -> Arc<WorkloadView> {
     let kind = WorkloadKind::of(&key).unwrap();
     let spec = (kind.read)(&ObjectState::empty(key.clone()));
-    WorkloadView { key, kind, spec, current, sets, has_network_claims: false, has_copied_claims: false }.into()
+    WorkloadView {
+        key,
+        kind,
+        spec,
+        current,
+        sets,
+        has_network_claims: false,
+        has_copied_claims: false,
+        asks_for_rollback: false,
+    }
+    .into()
 }
 
 /// Looks at all nodes and all pods, each as (ReplicaSet, node), for one more pod: its node.

@@ -1,0 +1,336 @@
+//! What the loss of some machines would do: the real partition policies and the real scheduler, on a copy of the view.
+//!
+//! Only the workloads with a pod on those machines are planned, so one loss costs about as much as its pods take to schedule.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skein_crdt_state::ObjectKey;
+use skein_gossip::NodeId;
+use skein_model::objects::DAEMON_SET_KIND;
+use skein_model::objects::needs::PodNeeds;
+use skein_model::objects::partition::PartitionPolicy;
+use skein_model::objects::stateful::StatefulSetSpec;
+use skein_model::runtime::reference::image_group;
+use skein_model::slot::WORKLOAD_DEPTH;
+
+use super::builder::{PendingPod, PlanBuilder, Target};
+use super::refill::{self, Condition};
+use super::volumes::{VolumeConstraint, Volumes};
+use crate::scheduler::{Room, Victim, filter};
+use crate::view::{NodeView, PodSetView, PodView, SlotView, View, WorkloadView};
+
+mod cause;
+
+pub use cause::Cause;
+
+/// A pod that is not replaced within this time counts as stopped.
+const HORIZON: Duration = Duration::from_secs(60);
+
+/// For each [`image_group`]: the images that no registry has, each with the nodes that do.
+pub type OwnImages = BTreeMap<String, BTreeMap<String, BTreeSet<NodeId>>>;
+
+/// A cluster whose losses can be tried.
+#[derive(Debug)]
+pub struct Drill {
+    view: View,
+    voters: BTreeMap<NodeId, u8>,
+    images: OwnImages,
+    /// The workloads with a running pod on each node, by their places in the view.
+    workloads_on: BTreeMap<NodeId, BTreeSet<usize>>,
+}
+
+/// What a loss would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// Whether the other machines are a majority of the voters.
+    pub majority_remains: bool,
+    /// How many pods would start elsewhere.
+    pub moves: usize,
+    /// What would stop: first what would stop altogether, and among that workloads before volumes.
+    pub stops: Vec<Stop>,
+    /// The uids of the pods that would stop without a successor.
+    pub stopped_pods: BTreeSet<Arc<str>>,
+}
+
+/// A workload, an ownerless pod or a volume that would stop, or some pods of a workload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stop {
+    /// Which.
+    pub key: ObjectKey,
+    /// How many of its pods would stop; 0 of a volume.
+    pub pods: usize,
+    /// How many would still run, or run elsewhere.
+    pub remaining: usize,
+    /// Why the first of them would.
+    pub cause: Cause,
+}
+
+/// The slots and ownerless pods whose pod would stop, each with the pod's uid.
+type Stopped = BTreeMap<ObjectKey, (Arc<str>, Cause)>;
+
+impl Drill {
+    /// `voters`: each with its weight.
+    #[must_use]
+    pub fn new(view: View, voters: BTreeMap<NodeId, u8>, images: OwnImages) -> Self {
+        let mut workloads_on: BTreeMap<NodeId, BTreeSet<usize>> = BTreeMap::new();
+        for (place, workload) in view.workloads.iter().enumerate() {
+            for (_, _, pod) in running(&view, workload) {
+                workloads_on.entry(pod.node).or_default().insert(place);
+            }
+        }
+        Drill { view, voters, images, workloads_on }
+    }
+
+    /// The cluster as it is.
+    #[must_use]
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// The reachable machines of each site; nothing if there is only one site.
+    #[must_use]
+    pub fn sites(&self) -> BTreeMap<&str, BTreeSet<NodeId>> {
+        let mut sites: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
+        for node in self.view.nodes.values().filter(|node| !node.lost) {
+            sites.entry(node.place.name()).or_default().insert(node.id);
+        }
+        if sites.len() > 1 { sites } else { BTreeMap::new() }
+    }
+
+    /// Why no machine may be cut off on purpose now, and what to do. A laptop that is asleep is expected to be.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<String> {
+        if let Some(away) = self.view.nodes.values().find(|node| node.lost && !node.place.roams) {
+            return Some(format!("{0} is unreachable; bring it back first, or run: skein remove {0}", away.name));
+        }
+        let mut volumes = self.view.policies.copied.values();
+        let thin = volumes.find(|volume| volume.record.as_ref().is_some_and(|record| record.whole.len() < 2))?;
+        let (namespace, name) = (thin.key.namespace().unwrap_or_default(), thin.key.name());
+        Some(format!("the volume {namespace}/{name} has only one whole copy; wait for a second, or see: skein status"))
+    }
+
+    /// What would follow if these machines were lost now.
+    #[must_use]
+    pub fn without(&self, lost: &BTreeSet<NodeId>) -> Loss {
+        let (before, after) = (&self.view, self.view_without(lost));
+        let mut places: BTreeSet<usize> =
+            lost.iter().filter_map(|node| self.workloads_on.get(node)).flatten().copied().collect();
+        if !after.quorate {
+            let all = after.workloads.iter().enumerate();
+            places.extend(all.filter(|(_, workload)| needs_leases(workload)).map(|(place, _)| place));
+        }
+        let (mut builder, mut stopped) = (PlanBuilder::new(&after), Stopped::new());
+        let affected = || places.iter().map(|place| &*after.workloads[*place]);
+        for workload in affected() {
+            replace_pods(before, &mut builder, workload, &mut stopped);
+        }
+        let mut moved = self.schedule(builder, &mut stopped);
+        affected().for_each(|workload| keep_order(workload, &mut moved, &mut stopped));
+        stop_solo_pods(before, &after, &mut stopped);
+        let mut stops = by_workload(before, &stopped);
+        stops.extend(volumes_without_copy(&after, lost));
+        stops.sort_by_key(|stop| stop.remaining > 0);
+        let stopped_pods = stopped.into_values().map(|(uid, _)| uid).collect();
+        Loss { majority_remains: after.quorate, moves: moved.len(), stops, stopped_pods }
+    }
+
+    /// The view of a leader among the others, [`HORIZON`] after the loss.
+    fn view_without(&self, lost: &BTreeSet<NodeId>) -> View {
+        let mut view = self.view.clone();
+        let all_roam = view.nodes.values().all(|node| node.observes || node.place.roams);
+        for node in view.nodes.values_mut().filter(|node| lost.contains(&node.id) && !node.lost) {
+            (node.alive, node.lost, node.last_contact) = (false, true, view.now.mono);
+            view.here = view.here.saturating_sub(usize::from(!node.observes && (all_roam || !node.place.roams)));
+        }
+        view.now.mono += HORIZON;
+        let weight = |(_, weight): (&NodeId, &u8)| u32::from(*weight);
+        let backing: u32 = self.voters.iter().filter(|(voter, _)| !view.is_lost(voter)).map(weight).sum();
+        let members: u32 = self.voters.iter().filter(|(voter, _)| !view.left.contains_key(*voter)).map(weight).sum();
+        // The voters that were not removed are a quorum too, if all of them are there.
+        view.quorate = backing * 2 > self.voters.iter().map(weight).sum::<u32>() || (backing > 0 && backing == members);
+        view
+    }
+
+    /// Places the successors as a plan does, but without its bounds. Returns the slots that get one, each with the old pod's uid.
+    fn schedule(&self, builder: PlanBuilder<'_>, stopped: &mut Stopped) -> BTreeMap<ObjectKey, Arc<str>> {
+        let (view, mut pending_pods) = (builder.view, builder.pending_pods);
+        pending_pods.sort_by_key(|pending_pod| Reverse(view.policies.priorities.of_pod(pending_pod.needs).value));
+        let (mut room, mut volumes, mut moved) =
+            (Room::new(view, builder.leaving), Volumes::new(view), BTreeMap::new());
+        for pending_pod in &pending_pods {
+            let Target::There(slot) = &pending_pod.target else { continue };
+            let Some((uid, _)) = stopped.remove(slot) else { continue };
+            let placed = match self.missing_image(view, slot) {
+                Some(image) => Err(Cause::Image(image.to_owned())),
+                None => place(view, &mut room, &mut volumes, pending_pod, slot),
+            };
+            match placed {
+                Ok(victims) => {
+                    moved.insert(slot.clone(), uid);
+                    let preempted =
+                        |victim: &Victim<'_>| (victim.key.clone(), (victim.pod.uid.clone(), Cause::Preempted));
+                    stopped.extend(victims.iter().map(preempted));
+                }
+                Err(cause) => drop(stopped.insert(slot.clone(), (uid, cause))),
+            }
+        }
+        moved
+    }
+
+    fn missing_image(&self, view: &View, slot: &ObjectKey) -> Option<&str> {
+        let mut images = self.images.get(&image_group(&slot.to_string()))?.iter();
+        images.find(|(_, holders)| holders.iter().all(|node| view.is_lost(node))).map(|(name, _)| name.as_str())
+    }
+}
+
+fn needs_leases(workload: &WorkloadView) -> bool {
+    workload.spec.partition() == PartitionPolicy::Quorum
+}
+
+/// The pods of a workload that run, or are about to, on reachable nodes.
+fn running<'v>(view: &View, workload: &'v WorkloadView) -> Vec<(&'v PodSetView, &'v SlotView, &'v PodView)> {
+    let slots = workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (set, slot)));
+    let pods = slots.filter_map(|(set, slot)| Some((set, slot, slot.pod.as_ref()?)));
+    pods.filter(|(_, slot, pod)| !slot.has_ended() && !view.is_lost(&pod.node)).collect()
+}
+
+/// Counts a workload's lost pods as stopped, and requests the successors that its policy allows.
+fn replace_pods<'v>(before: &View, builder: &mut PlanBuilder<'v>, workload: &'v WorkloadView, stopped: &mut Stopped) {
+    let (view, pods) = (builder.view, running(before, workload));
+    let mut stop =
+        |slot: &SlotView, pod: &PodView, cause| drop(stopped.insert(slot.key.clone(), (pod.uid.clone(), cause)));
+    if needs_leases(workload) && !view.quorate {
+        return pods.iter().for_each(|(_, slot, pod)| stop(slot, pod, Cause::NoMajority));
+    }
+    let lost = || pods.iter().filter(|(_, _, pod)| view.is_lost(&pod.node));
+    if workload.kind.name == DAEMON_SET_KIND {
+        // Its pod serves its machine, and is not missed without that.
+        if lost().count() == pods.len() {
+            lost().for_each(|(_, slot, pod)| stop(slot, pod, Cause::Pinned));
+        }
+        return;
+    }
+    let policy = workload.spec.refill_policy();
+    for (set, slot, pod) in lost() {
+        let needs = &set.spec.template.needs;
+        let has_claims = !Volumes::new(view).claimed(&workload.key, slot.key.name(), needs).is_empty();
+        let cause = match policy {
+            PartitionPolicy::Hold if needs.keeps_data || (has_claims && !workload.has_network_claims) => {
+                Cause::LocalData
+            }
+            PartitionPolicy::Hold => Cause::Held,
+            _ if matches!(refill::condition(view, slot, needs), Condition::Held | Condition::HeldUntil(_)) => {
+                Cause::Tolerates
+            }
+            _ => Cause::FewMachines,
+        };
+        stop(slot, pod, cause);
+    }
+    let slots = pods.iter().map(|(set, slot, _)| (*set, *slot));
+    refill::slots(builder, &workload.key, policy, workload.spec.data_nodes(), slots, false);
+}
+
+/// Finds a node for a pod. Returns the pods that it preempts.
+fn place<'v>(
+    view: &View,
+    room: &mut Room<'v>,
+    volumes: &mut Volumes<'_>,
+    pending_pod: &PendingPod<'_>,
+    slot: &ObjectKey,
+) -> Result<Vec<Victim<'v>>, Cause> {
+    let (needs, workload, name) = (pending_pod.needs, pending_pod.workload, slot.name_key().to_string());
+    let claimed = volumes.claimed(workload, slot.name(), needs);
+    let home = volumes.home(workload, &claimed, Some(slot));
+    match &home {
+        VolumeConstraint::On(node) if view.is_lost(node) => return Err(Cause::LocalData),
+        VolumeConstraint::Among(nodes) if nodes.iter().all(|node| view.is_lost(node)) => return Err(Cause::LocalData),
+        VolumeConstraint::Nowhere(_) => return Err(Cause::Volume),
+        _ => {}
+    }
+    let mut ask = pending_pod.ask(&name, slot.name());
+    ask.only = home.node_for(room, &ask);
+    let placed = room.place(&ask).map(|node| (node, Vec::new())).or_else(|| room.preempt(&ask));
+    if let Some((node, victims)) = placed {
+        volumes.bind(&claimed, node);
+        return Ok(victims);
+    }
+    if let Some(name) = scarce(view, needs) {
+        return Err(Cause::Device(name.to_owned()));
+    }
+    if !needs.node_name.is_empty() || !view.nodes.values().any(|node| takes_pods(node) && filter::admits(node, needs)) {
+        return Err(Cause::Pinned);
+    }
+    let message = home.why_not(room, needs, ask.index).unwrap_or_else(|| room.why_not(&ask).to_string());
+    // Each node's own reason follows in brackets.
+    let summary = message.split_once(" [").map_or(message.as_str(), |(summary, _)| summary);
+    Err(Cause::NoRoom(summary.trim_end_matches('.').to_owned()))
+}
+
+fn takes_pods(node: &NodeView) -> bool {
+    !node.lost && !node.observes
+}
+
+/// An extended resource of a pod that no remaining node has.
+fn scarce<'n>(view: &View, needs: &'n PodNeeds) -> Option<&'n str> {
+    let is_offered = |name: &str| view.nodes.values().any(|node| takes_pods(node) && node.offer.total(name) > 0);
+    needs.other.keys().map(String::as_str).find(|name| !is_offered(name))
+}
+
+/// An ordered StatefulSet replaces no pod above one that stays away.
+fn keep_order(workload: &WorkloadView, moved: &mut BTreeMap<ObjectKey, Arc<str>>, stopped: &mut Stopped) {
+    if !workload.spec.of_kind::<StatefulSetSpec>().is_some_and(|spec| spec.is_ordered) {
+        return;
+    }
+    let slots = || workload.sets.iter().flat_map(|set| &set.slots);
+    let is_away = |slot: &&SlotView| slot.pod.is_none() || stopped.contains_key(&slot.key);
+    let Some(lowest) = slots().filter(is_away).map(|slot| slot.number).min() else { return };
+    for slot in slots().filter(|slot| slot.number > lowest) {
+        stopped.extend(moved.remove(&slot.key).map(|uid| (slot.key.clone(), (uid, Cause::Ordered))));
+    }
+}
+
+fn stop_solo_pods(before: &View, after: &View, stopped: &mut Stopped) {
+    let volumes = Volumes::new(after);
+    for solo in &before.pods {
+        let Some(pod) = solo.pod.as_ref().filter(|pod| !pod.has_ended() && !before.is_lost(&pod.node)) else {
+            continue;
+        };
+        let claims = || volumes.claimed(&solo.key, solo.key.name(), &solo.needs);
+        if after.is_lost(&pod.node) {
+            stopped.insert(solo.key.clone(), (pod.uid.clone(), Cause::NoOwner));
+        } else if !after.quorate && claims().iter().any(|claim| volumes.is_replicated(claim)) {
+            stopped.insert(solo.key.clone(), (pod.uid.clone(), Cause::NoMajority));
+        }
+    }
+}
+
+fn by_workload(view: &View, stopped: &Stopped) -> Vec<Stop> {
+    let mut stops: BTreeMap<ObjectKey, Stop> = BTreeMap::new();
+    for (slot, (_, cause)) in stopped {
+        let key = slot.outermost(WORKLOAD_DEPTH).unwrap_or_else(|| slot.clone());
+        let stop = stops.entry(key.clone()).or_insert_with(|| {
+            let remaining = view.workload(&key).map_or(1, |workload| running(view, workload).len());
+            Stop { key, pods: 0, remaining, cause: cause.clone() }
+        });
+        (stop.pods, stop.remaining) = (stop.pods + 1, stop.remaining.saturating_sub(1));
+    }
+    stops.into_values().collect()
+}
+
+/// The claims and snapshots that would have no whole copy on the remaining machines.
+fn volumes_without_copy(view: &View, lost: &BTreeSet<NodeId>) -> Vec<Stop> {
+    let stop = |key: &ObjectKey, cause| Stop { key: key.clone(), pods: 0, remaining: 0, cause };
+    let is_last = |whole: &BTreeSet<NodeId>| !whole.is_disjoint(lost) && whole.iter().all(|node| view.is_lost(node));
+    let copied = view.policies.copied.values();
+    let copied = copied.filter(|volume| volume.record.as_ref().is_some_and(|record| is_last(&record.whole)));
+    let local = view.volume_claims.values().filter(|known| {
+        let named = known.claim.volume.as_ref().and_then(|name| view.policies.volumes.get(name));
+        let home = named.map_or(known.claim.node, |volume| volume.node);
+        !known.claim.is_copied && home.is_some_and(|node| lost.contains(&node))
+    });
+    let copied = copied.map(|volume| stop(&volume.key, Cause::LastCopy));
+    copied.chain(local.map(|known| stop(&known.key, Cause::LocalData))).collect()
+}

@@ -1,0 +1,84 @@
+//! Why something would stop with its machine, and how to change that, in words.
+
+/// Why something would stop.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cause {
+    /// It needs a lease or a replicated volume, and no majority of the voters remains.
+    NoMajority,
+    /// It has a `hostPath` or a `local` claim.
+    LocalData,
+    /// Its partition policy is `hold`.
+    Held,
+    /// It tolerates an unreachable node.
+    Tolerates,
+    /// Its policy is `alive`, and fewer than half of the machines remain.
+    FewMachines,
+    /// It selects no other machine.
+    Pinned,
+    /// No other machine has this extended resource.
+    Device(String),
+    /// The scheduler refuses it, with this summary.
+    NoRoom(String),
+    /// It cannot have one of its volumes elsewhere.
+    Volume,
+    /// No other machine and no registry has this image.
+    Image(String),
+    /// It gives way to a more important pod.
+    Preempted,
+    /// It waits for a lower pod of its StatefulSet.
+    Ordered,
+    /// It is a pod without a workload.
+    NoOwner,
+    /// It is a replicated volume without another whole copy.
+    LastCopy,
+}
+
+impl Cause {
+    /// The reason, as part of a sentence.
+    #[must_use]
+    pub fn why(&self) -> String {
+        match self {
+            Cause::NoMajority => "it needs a majority of the machines, and none would remain".to_owned(),
+            Cause::LocalData => "its data is on no other machine".to_owned(),
+            Cause::Held => "its partition policy is hold".to_owned(),
+            Cause::Tolerates => "it tolerates an unreachable machine for more than a minute".to_owned(),
+            Cause::FewMachines => "fewer than half of the machines would remain".to_owned(),
+            Cause::Pinned => "it may run on no other machine".to_owned(),
+            Cause::Device(name) => format!("no other machine has {name}"),
+            Cause::NoRoom(summary) => format!("no other machine has room for it ({summary})"),
+            Cause::Volume => "no other machine could mount its volumes".to_owned(),
+            Cause::Image(name) => format!("no other machine has the image {name}"),
+            Cause::Preempted => "a pod of higher priority would take its place".to_owned(),
+            Cause::Ordered => "it would wait for a pod with a lower number".to_owned(),
+            Cause::NoOwner => "no workload would replace it".to_owned(),
+            Cause::LastCopy => "no other machine has a whole copy".to_owned(),
+        }
+    }
+
+    /// What to do about it, as a sentence.
+    #[must_use]
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Cause::NoMajority => "Have three machines or more, and fewer than half of them at any one site.",
+            Cause::LocalData => "Keep the data in a volume of the class copies.",
+            Cause::Held => "Remove the annotation skein.dev/partition, or choose another policy.",
+            Cause::Tolerates => "Remove its toleration of node.kubernetes.io/unreachable, or shorten it.",
+            Cause::FewMachines => "Annotate it with skein.dev/partition=full.",
+            Cause::Pinned => "Let its nodeSelector, affinity and tolerations admit a second machine.",
+            Cause::Device(_) => "Give a second machine such a device.",
+            Cause::NoRoom(_) | Cause::Preempted => "Add a machine, or make the pods ask for less.",
+            Cause::Volume | Cause::LastCopy => {
+                "Give each volume a whole copy on another machine; skein why pvc/NAME says what is missing."
+            }
+            Cause::Image(_) => "Wait until skein has made a second copy; skein status says if it cannot.",
+            Cause::Ordered => "Mend that pod first, or set podManagementPolicy: Parallel.",
+            Cause::NoOwner => "Run it as a Deployment.",
+        }
+    }
+
+    /// Whether skein removes the cause by itself within moments.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Cause::Image(_))
+    }
+}

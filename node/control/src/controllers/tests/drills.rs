@@ -1,0 +1,121 @@
+//! Forecasts of losses, compared with what the controllers do when the loss comes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use skein_model::devices::{DEVICES, Listed};
+
+use super::copies;
+use super::volumes::{claim, with_claim};
+use super::world::{World, deployment};
+use crate::controllers::drill::{Cause, Drill, Loss, OwnImages};
+
+const DEPLOYMENT: &str = "Deployment.apps";
+
+fn drill(world: &mut World, images: OwnImages) -> Drill {
+    let voters = (0..world.keys.len()).map(|n| (world.id(n), 1)).collect();
+    Drill::new(world.view(), voters, images)
+}
+
+fn without(world: &mut World, nodes: &[usize]) -> Loss {
+    let lost: BTreeSet<_> = nodes.iter().map(|n| world.id(*n)).collect();
+    drill(world, OwnImages::new()).without(&lost)
+}
+
+fn causes(loss: &Loss) -> Vec<Cause> {
+    loss.stops.iter().map(|stop| stop.cause.clone()).collect()
+}
+
+fn with_pod(replicas: u32, spec: &Value) -> Value {
+    deployment(replicas, "web:1", json!({"spec": {"template": {"spec": spec}}}))
+}
+
+/// Three nodes, of which only the last was there when the workload started. It alone has a stick.
+fn on_last_node(kind: &str, object: &Value) -> World {
+    let mut world = World::new(3);
+    let stick =
+        Listed { name: "Stick".into(), resources: vec!["skein.dev/stick".into()], shares: 1, users: Vec::new() };
+    world.publish(2, DEVICES, &serde_json::to_vec(&[stick]).unwrap());
+    claim(&mut world, "data", &json!({"accessModes": ["ReadWriteOnce"]}));
+    (0..2).for_each(|n| world.report_node(n, |capacity| capacity.ready = false));
+    world.create_in(kind, "web", object);
+    world.live(|_| true);
+    (0..2).for_each(|n| world.report_node(n, |capacity| capacity.cpu_millis = 1000));
+    assert_eq!(world.spread(), [0, 0, 1], "{object}");
+    world
+}
+
+#[test]
+fn a_pod_is_said_to_move_if_it_then_does_and_otherwise_the_cause_is_named() {
+    let needing = |resources: Value| json!({"containers": [{"name": "web", "image": "web:1", "resources": resources}]});
+    let tolerations = json!({"tolerations": [{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}]});
+    let hold = json!({"metadata": {"annotations": {"skein.dev/partition": "hold"}}});
+    let set_ups = [
+        (DEPLOYMENT, with_pod(1, &json!({})), ""),
+        ("StatefulSet.apps", with_pod(1, &json!({})), ""),
+        (DEPLOYMENT, with_pod(1, &json!({"nodeSelector": {"kubernetes.io/hostname": "n2"}})), "may run on no other"),
+        (DEPLOYMENT, with_claim(1), "its data is on no other machine"),
+        (DEPLOYMENT, deployment(1, "web:1", hold), "policy is hold"),
+        (DEPLOYMENT, with_pod(1, &tolerations), "tolerates"),
+        (DEPLOYMENT, with_pod(1, &needing(json!({"requests": {"cpu": "2"}}))), "2 Insufficient cpu"),
+        (DEPLOYMENT, with_pod(1, &needing(json!({"limits": {"skein.dev/stick": "1"}}))), "has skein.dev/stick"),
+    ];
+    for (kind, object, expected) in set_ups {
+        let mut world = on_last_node(kind, &object);
+        assert_eq!(without(&mut world, &[1]), Loss { majority_remains: true, ..Loss::default() });
+        let loss = without(&mut world, &[2]);
+        let why = loss.stops.first().map_or_else(String::new, |stop| stop.cause.why());
+        assert!(why.contains(expected) && why.is_empty() == expected.is_empty(), "{why:?} of {object}");
+        world.lose(&[2]);
+        world.pass(Duration::from_secs(60));
+        world.settle();
+        assert_eq!((world.pods().len(), loss.moves + loss.stopped_pods.len()), (loss.moves, 1), "{object}");
+    }
+}
+
+#[test]
+fn pods_that_go_on_elsewhere_are_counted() {
+    let mut world = World::new(3);
+    let container = json!({"name": "web", "image": "web:1", "ports": [{"containerPort": 80, "hostPort": 80}]});
+    world.create_in(DEPLOYMENT, "web", &with_pod(3, &json!({"containers": [container]})));
+    world.create_in("DaemonSet.apps", "agent", &deployment(0, "agent:1", json!({})));
+    world.live(|_| true);
+    let stops = without(&mut world, &[1]).stops;
+    assert_eq!(
+        stops.iter().map(|stop| (stop.key.name(), stop.pods, stop.remaining)).collect::<Vec<_>>(),
+        [("web", 1, 2)]
+    );
+}
+
+#[test]
+fn without_a_majority_quorum_pods_stop_on_the_remaining_machines_too() {
+    let mut world = on_last_node("StatefulSet.apps", &with_pod(1, &json!({})));
+    let loss = without(&mut world, &[0, 1]);
+    assert_eq!((loss.majority_remains, causes(&loss)), (false, vec![Cause::NoMajority]));
+}
+
+#[test]
+fn a_replicated_volume_moves_only_to_a_whole_copy_and_one_without_forbids_a_drill() {
+    let (mut world, claim) = copies::running(5);
+    let loss = without(&mut world, &[1]);
+    assert_eq!((loss.moves, causes(&loss)), (1, vec![]));
+    assert_eq!(drill(&mut world, OwnImages::new()).obstacle(), None);
+    assert_eq!(causes(&without(&mut world, &[1, 2])), [Cause::Volume, Cause::LastCopy]);
+    copies::record(&mut world, &claim, &[1, 2], &[1]);
+    assert_eq!(causes(&without(&mut world, &[1])), [Cause::Volume, Cause::LastCopy]);
+    assert!(drill(&mut world, OwnImages::new()).obstacle().unwrap().contains("default/data has only one whole copy"));
+    world.lose(&[4]);
+    assert!(drill(&mut world, OwnImages::new()).obstacle().unwrap().starts_with("n4 is unreachable"));
+}
+
+#[test]
+fn a_pod_does_not_move_without_its_image() {
+    let mut world = on_last_node(DEPLOYMENT, &with_pod(1, &json!({})));
+    let (owner, lost) = (world.view().workloads[0].current.to_string(), BTreeSet::from([world.id(2)]));
+    for (holders, expected) in [(vec![2], vec![Cause::Image("web:1".into())]), (vec![0, 2], vec![])] {
+        let holders: BTreeSet<_> = holders.into_iter().map(|n| world.id(n)).collect();
+        let images = OwnImages::from([(owner.clone(), [("web:1".to_owned(), holders)].into())]);
+        assert_eq!(causes(&drill(&mut world, images).without(&lost)), expected);
+    }
+}
