@@ -1,4 +1,4 @@
-//! `/skein/v1/status`: gathers what the caller may list. The words are `skein-web`'s.
+//! `/skein/v1/status` and `/skein/v1/drill`: gathers what the caller may list. The words are `skein-web`'s.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use skein_kube::resource::{
 };
 use skein_kube::status::Status;
 use skein_model::custom::{DEFINITION_KIND, is_custom};
+use skein_web::status::drill::{self, Forecast};
 use skein_web::status::{self, About, Facts, Leader, Merge};
 
 use super::access;
@@ -57,6 +58,17 @@ impl Rights<'_> {
     fn see(&mut self, object: &ApiRef) -> Option<About> {
         let resource = resource::of_kind(&object.kind).filter(|resource| self.may_list(resource, &object.namespace))?;
         Some(about(resource, &object.namespace, &object.name))
+    }
+
+    /// The forecasts without the stops that are not visible.
+    fn see_stops(&mut self, mut forecasts: Vec<Forecast>) -> Vec<Forecast> {
+        for forecast in &mut forecasts {
+            forecast.stops.retain(|stop| {
+                resource::of_kind(&Kind::new(&stop.kind))
+                    .is_some_and(|resource| self.may_list(resource, &stop.namespace))
+            });
+        }
+        forecasts
     }
 
     /// It needs no definition: a custom kind is stored as `PLURAL.GROUP`.
@@ -109,16 +121,7 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
     let (backend, user) = (&*shell.backend, &call.caller.user);
     let known = shell.known.now(backend).await?;
     let mut rights = Rights { policy: &known.policy, user, known: BTreeMap::new() };
-    if !rights.may_list(&PODS, "") {
-        let namespaces = backend.list(NAMESPACES.kind(), None).await?;
-        if !namespaces
-            .iter()
-            .filter_map(|one| one.value["metadata"]["name"].as_str())
-            .any(|name| rights.may_list(&PODS, name))
-        {
-            access::permit(shell, user, &access::on(&PODS, "list", "", "", None)).await?;
-        }
-    }
+    permit(shell, &mut rights).await?;
     let is_whole = Query::parse(call.uri.query())?.get("only") != Some("machines");
     let mut overview = backend.overview().await?;
     let mut facts = Facts {
@@ -165,7 +168,41 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
             facts.failing_targets = overview.failing_targets;
         }
     }
-    Ok(json_answer(StatusCode::OK, &status::Status::of(facts)))
+    let mut status = status::Status::of(facts);
+    if is_whole && status.is_at_rest() {
+        // The status is right without it, and `skein drill` says why it fails.
+        let forecasts = backend.forecasts(true).await.inspect_err(|error| tracing::debug!(%error, "no forecast"));
+        status.would_stop = forecasts.ok().and_then(|all| drill::first_stop(&rights.see_stops(all)));
+    }
+    Ok(json_answer(StatusCode::OK, &status))
+}
+
+/// `/skein/v1/drill`: what would stop without each machine and each site, of all that the caller may list.
+///
+/// # Errors
+/// As [`serve`].
+pub(super) async fn forecasts(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let known = shell.known.now(&*shell.backend).await?;
+    let mut rights = Rights { policy: &known.policy, user: &call.caller.user, known: BTreeMap::new() };
+    permit(shell, &mut rights).await?;
+    let items = rights.see_stops(shell.backend.forecasts(false).await?);
+    Ok(json_answer(StatusCode::OK, &serde_json::json!({ "items": items })))
+}
+
+/// Refuses whoever may list pods in no namespace.
+async fn permit(shell: &Arc<Shell>, rights: &mut Rights<'_>) -> Result<(), Status> {
+    if rights.may_list(&PODS, "") {
+        return Ok(());
+    }
+    let namespaces = shell.backend.list(NAMESPACES.kind(), None).await?;
+    let is_allowed = namespaces
+        .iter()
+        .filter_map(|one| one.value["metadata"]["name"].as_str())
+        .any(|name| rights.may_list(&PODS, name));
+    if !is_allowed {
+        access::permit(shell, rights.user, &access::on(&PODS, "list", "", "", None)).await?;
+    }
+    Ok(())
 }
 
 /// The namespace and name in an object's metadata, or in a reference to it.

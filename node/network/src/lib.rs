@@ -4,6 +4,7 @@
 //! kernel and files with it.
 
 mod command;
+pub mod drill;
 pub mod firewall;
 mod firewalld;
 mod flows;

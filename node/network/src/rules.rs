@@ -12,6 +12,7 @@ mod services;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+pub(crate) use self::base::OUTSIDE;
 use crate::plan::{Plan, Service};
 
 /// The table's family and name, as written in `nft` commands.

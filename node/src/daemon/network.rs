@@ -4,6 +4,7 @@
 //! The network outlives the daemon and is removed when the node leaves its cluster.
 
 mod bridge;
+mod cut_off;
 mod kept;
 mod machine;
 mod outside;
@@ -36,7 +37,7 @@ use skein_network::lan::Addresses;
 use skein_network::monitor::Monitor;
 use skein_network::plan::SecretKey;
 use skein_network::tunnel::{self, Mesh};
-use skein_network::{links, names, process, requirements};
+use skein_network::{drill, links, names, process, requirements};
 use skein_runtime::{LinkRequest, RuntimeHandle};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
@@ -81,6 +82,8 @@ pub fn run_process(directory: &Path) -> String {
 pub(crate) struct Wanted {
     plan: Option<Arc<Plan>>,
     names: Option<Arc<Zone>>,
+    /// Whether a drill has cut this machine off. All clones share it.
+    pub(super) is_cut_off: watch::Sender<bool>,
 }
 
 impl Wanted {
@@ -224,6 +227,7 @@ impl Network {
     /// Reconciles the network until the daemon stops or the node leaves its cluster.
     pub(super) async fn run(self) {
         let reach = reach::watch(self.parts.core.clone(), self.parts.wanted.clone());
+        let is_cut_off = self.parts.wanted.borrow().is_cut_off.clone();
         let Parts { core, wanted, proxy, stopping, .. } = &self.parts;
         let (mut addresses, stopping) = (Addresses::new(self.mark), stopping.clone());
         let outside = outside::watch(core.clone(), &mut addresses, stopping.clone(), wanted.clone(), proxy.clone());
@@ -231,6 +235,7 @@ impl Network {
             () = self.keep() => {}
             () = outside => {}
             () = reach => {}
+            () = Box::pin(cut_off::follow(is_cut_off)) => {}
         }
         let may_return = *stopping.borrow() == Some(Stop::Daemon);
         if may_return {
@@ -436,6 +441,7 @@ async fn tear_down(directory: &Path, firewall: &mut Firewall) {
         ended.err().map(|error| error.to_string()),
         links::remove().await.err().map(|error| error.to_string()),
         firewall.remove().await.err().map(|error| error.to_string()),
+        drill::remove().await.err().map(|error| error.to_string()),
     ];
     for why in failures.into_iter().flatten() {
         warn!("something may be left of the pod network: {why}");

@@ -5,7 +5,7 @@ use crate::plan::{DEVICE, GATEWAY, Node, Outside, POD_LINK_PREFIX};
 use super::{Table, set};
 
 /// Set on packets that came from outside to a port of this host and may go on to any node.
-pub(super) const OUTSIDE: &str = "0x00400000";
+pub(crate) const OUTSIDE: &str = "0x00400000";
 
 fn rules(all: &[&str]) -> Vec<String> {
     all.iter().map(|rule| (*rule).to_owned()).collect()

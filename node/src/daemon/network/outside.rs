@@ -21,10 +21,14 @@ pub(super) async fn watch(
     mut proxy: watch::Receiver<Arc<ingress::Report>>,
 ) {
     let (mut arp_states, mut reported) = (addresses.arp_states(), Observed::default());
+    let mut is_cut_off = wanted.borrow().is_cut_off.subscribe();
     loop {
         let plan = wanted.borrow_and_update().plan();
         let stays = *stopping.borrow_and_update() != Some(Stop::Machine);
-        if let Some(plan) = plan {
+        if *is_cut_off.borrow_and_update() {
+            // ARP passes no packet filter. Like a lost machine, this one falls silent without a word.
+            addresses.set(&[]);
+        } else if let Some(plan) = plan {
             let here = |one: &LanAddress| LanAddress { can_serve: one.can_serve && stays, ..one.clone() };
             addresses.set(&plan.outside.addresses.iter().map(here).collect::<Vec<_>>());
         }
@@ -43,6 +47,7 @@ pub(super) async fn watch(
         tokio::select! {
             Ok(()) = wanted.changed() => {}
             Ok(()) = proxy.changed() => {}
+            Ok(()) = is_cut_off.changed() => {}
             Ok(()) = stopping.changed() => {}
             // Its sender lives in `addresses`.
             _ = arp_states.changed() => {}

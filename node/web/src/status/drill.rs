@@ -1,0 +1,187 @@
+//! What would stop without a machine or a site, and what did in a drill: the answers of `/skein/v1/drill` and `/skein/v1/drills`.
+
+use serde::{Deserialize, Serialize};
+
+/// The shortest drill, in seconds. In less, pods would not have moved.
+pub const MIN_SECONDS: u64 = 10;
+/// The longest.
+pub const MAX_SECONDS: u64 = 600;
+/// For how many seconds after a drill the Services are still tried. The machine's return is part of it.
+pub const AFTER_SECONDS: u64 = 5;
+
+/// What is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scope {
+    /// One machine.
+    Machine,
+    /// All machines of a site.
+    Site,
+}
+
+/// What the loss of a machine or a site would do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Forecast {
+    /// Its name.
+    pub lost: String,
+    /// Which of the two it is.
+    pub scope: Scope,
+    /// The machines that would be lost.
+    pub machines: Vec<String>,
+    /// Whether the others are a majority of the voters.
+    pub majority_remains: bool,
+    /// How many pods would start elsewhere.
+    pub moves: usize,
+    /// What would stop, first what would stop altogether.
+    pub stops: Vec<Stop>,
+    /// How many further stops are left out.
+    pub more: usize,
+}
+
+/// Something that would stop.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Stop {
+    /// Such as `Deployment shop/db`, or `1 of 3 pods of Deployment shop/web`.
+    pub what: String,
+    /// Why, as part of a sentence.
+    pub why: String,
+    /// What to do about it, as a sentence.
+    pub advice: String,
+    /// The object's kind with its group, such as `Deployment.apps`.
+    pub kind: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// How many of its pods would still run.
+    pub remaining: usize,
+    /// Whether skein removes the cause by itself within moments.
+    pub is_transient: bool,
+}
+
+impl Stop {
+    /// Whether the status may mention it.
+    #[must_use]
+    pub fn is_notable(&self) -> bool {
+        self.remaining == 0 && !self.is_transient
+    }
+}
+
+impl Forecast {
+    /// What is lost, as part of a sentence.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        match self.scope {
+            Scope::Machine => self.lost.clone(),
+            Scope::Site => format!("the site {}", self.lost),
+        }
+    }
+}
+
+/// The first thing that would stop altogether, in a sentence.
+#[must_use]
+pub fn first_stop(forecasts: &[Forecast]) -> Option<String> {
+    forecasts.iter().find_map(|forecast| {
+        let stop = forecast.stops.iter().find(|stop| stop.is_notable())?;
+        Some(format!("Without {}, {} would stop. See: skein drill", forecast.subject(), stop.what))
+    })
+}
+
+/// What a drill is expected to do to a Service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Prediction {
+    /// It loses none of its ready pods.
+    Unaffected,
+    /// It loses some, and has others.
+    Continues,
+    /// It loses all, and gets new ones.
+    Moves,
+    /// It loses all, and gets none.
+    Stops,
+}
+
+/// A Service in a drill.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Service {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// What is expected.
+    pub predicted: Prediction,
+    /// In how many seconds it did not answer the machine that fared worst. `None`: no machine has tried it, because it has no
+    /// address or no TCP port, or did not answer before the drill either.
+    pub seconds_without_answer: Option<u64>,
+}
+
+/// A drill. It is its own report once the Services have their seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Drill {
+    /// Tells it from earlier ones: when it was planned, in milliseconds since the Unix epoch.
+    pub id: u64,
+    /// For how long the machine is cut off.
+    pub seconds: u64,
+    /// What is expected, and of which machine.
+    pub forecast: Forecast,
+    /// The machines that connect to the Services.
+    pub witnesses: Vec<String>,
+    /// The Services, the worst prediction first.
+    pub services: Vec<Service>,
+    /// What the report lacks, each as part of a sentence.
+    pub warnings: Vec<String>,
+}
+
+/// The body of a request to `/skein/v1/drills`. The answer is a [`Drill`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum Request {
+    /// Cuts a machine off, and answers at once.
+    Begin {
+        /// Its name.
+        machine: String,
+        /// For how long, from [`MIN_SECONDS`] to [`MAX_SECONDS`].
+        seconds: u64,
+    },
+    /// Fills in what the witnesses saw, [`AFTER_SECONDS`] after the end or later. So no daemon has to remember the drill for its client.
+    Report(Box<Drill>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_names_only_what_would_stop_altogether_and_for_a_lasting_reason() {
+        let stop = |what: &str, remaining, is_transient| Stop {
+            what: what.to_owned(),
+            why: String::new(),
+            advice: String::new(),
+            kind: String::new(),
+            namespace: String::new(),
+            name: String::new(),
+            remaining,
+            is_transient,
+        };
+        let forecast = |lost: &str, scope, stops| Forecast {
+            lost: lost.to_owned(),
+            scope,
+            machines: Vec::new(),
+            majority_remains: true,
+            moves: 0,
+            stops,
+            more: 0,
+        };
+        let all = [
+            forecast("a", Scope::Machine, vec![stop("some", 1, false), stop("new", 0, true)]),
+            forecast("home", Scope::Site, vec![stop("Deployment shop/db", 0, false)]),
+        ];
+        assert_eq!(first_stop(&all[..1]), None);
+        let sentence = "Without the site home, Deployment shop/db would stop. See: skein drill";
+        assert_eq!(first_stop(&all).as_deref(), Some(sentence));
+    }
+}
