@@ -14,6 +14,7 @@ use crate::units;
 pub(crate) mod backup;
 pub(crate) mod compose;
 pub(crate) mod history;
+pub(crate) mod drill;
 pub(crate) mod image;
 pub(crate) mod look;
 pub(crate) mod notify;
@@ -114,6 +115,8 @@ pub(crate) enum Verb {
     /// Get a message when a trouble has lasted a minute, and when it is over
     #[command(subcommand)]
     Notify(notify::NotifyVerb),
+    /// Show what would stop if a machine or a site were lost, or with --for cut a machine off to see
+    Drill(drill::DrillFlags),
     /// Give up the data of a lost volume
     #[command(subcommand)]
     Volume(VolumeVerb),

@@ -20,6 +20,7 @@ mod cluster;
 mod compose;
 mod daemon;
 mod doctor;
+mod drill;
 mod exec;
 mod get;
 mod history;
@@ -85,6 +86,7 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Ps(flags) => run_single_threaded(status::ps(of(&flags.source)?, flags)),
         Verb::Logs(flags) => run_single_threaded(logs::logs(of(&flags.source)?, flags)),
         Verb::Exec(flags) => run_single_threaded(exec::exec(of(&flags.source)?, flags)),
+        Verb::Drill(flags) => run_single_threaded(Box::pin(drill::run(of(&flags.source)?, flags))),
         Verb::Top(flags) => run_single_threaded(top::top(of(&flags.source)?, flags)),
         Verb::History(flags) => run_single_threaded(history::history(of(&flags.common.source)?, flags)),
         Verb::Blame(flags) => run_single_threaded(history::blame(of(&flags.common.source)?, flags)),

@@ -37,6 +37,7 @@ mod copies;
 mod core_task;
 mod departure;
 mod devices;
+mod drill;
 mod enter;
 mod events;
 mod folders;

@@ -19,6 +19,7 @@ mod cuts;
 mod demo;
 mod devices;
 mod disk_full;
+mod drill;
 mod durability;
 mod engine_down;
 mod first_hour;

@@ -26,7 +26,7 @@ const LISTEN: Duration = Duration::from_millis(700);
 /// The paths that are open to unauthenticated clients.
 const OPEN: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 
-const URLS: [&str; 40] = [
+const URLS: [&str; 42] = [
     "/",
     "/api",
     "/apis",
@@ -59,6 +59,8 @@ const URLS: [&str; 40] = [
     "/openapi/v3/api/v1",
     "/skein/v1/peers",
     "/skein/v1/devices",
+    "/skein/v1/drill",
+    "/skein/v1/drills",
     "/skein/v1/leader",
     "/skein/v1/state-hash",
     "/skein/v1/kubeconfig",

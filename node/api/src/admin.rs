@@ -96,8 +96,10 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     if let Some(answer) = Box::pin(crate::history::serve(shell, call, verb)).await? {
         return Ok(answer);
     }
-    let posted =
-        matches!(verb, "backups" | "revoke-token" | "leave" | "notify" | "remove" | "rotate" | "users" | "revoke");
+    let posted = matches!(
+        verb,
+        "backups" | "drills" | "revoke-token" | "leave" | "notify" | "remove" | "rotate" | "users" | "revoke"
+    );
     let private = posted || matches!(verb, "tokens" | "invitations" | "kubeconfig");
     if private && call.origin != Origin::Socket {
         let message = format!("{verb} is answered on the node's own socket only (run skein on the node itself)");
@@ -106,12 +108,12 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let both = matches!(verb, "tokens" | "invitations") && call.method == Method::GET;
     let made = matches!(verb, "tokens" | "invitations") && !both;
     let expected = if posted || made { Method::POST } else { Method::GET };
-    let known = private || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "status" | "devices");
+    let known = private || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "status" | "devices" | "drill");
     if !known {
         return Err(Status::no_such_resource());
     }
-    // The status is filtered by its caller's rights.
-    if verb != "status" && !(verb == "why" && may_get_explained(shell, call).await?) {
+    // These are filtered by their caller's rights.
+    if !matches!(verb, "status" | "drill") && !(verb == "why" && may_get_explained(shell, call).await?) {
         access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
     }
     if call.method != expected {
@@ -154,6 +156,8 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
             Some(leader) => Ok(json_answer(StatusCode::OK, &leader)),
             None => Err(Status::unavailable("no leader is known now: an election is in progress", 1)),
         },
+        "drill" => overview::forecasts(shell, call).await,
+        "drills" => Ok(json_answer(StatusCode::OK, &shell.backend.drill(call.body.to_vec()).await?)),
         "devices" => devices(shell).await,
         "why" => why(shell, call).await,
         "status" => overview::serve(shell, call).await,

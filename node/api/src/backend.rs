@@ -22,6 +22,7 @@ use skein_model::network::endpoints::NameIn;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
 pub use skein_model::request::TokenRole;
 use skein_model::request::{WriteError, WriteReply, WriteRequest};
+use skein_web::status::drill::Forecast;
 use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue, Place, SiteFacts};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast;
@@ -343,6 +344,19 @@ pub trait Backend: LogSource + UsageSource {
     fn notify(&self, shell: Arc<Shell>, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
         drop((shell, request));
         Box::pin(std::future::ready(Err(AdminError("this node sends no notifications".to_owned()))))
+    }
+
+    /// What would stop without each machine and each site; it may take many seconds. `is_brief`: only what the status may mention,
+    /// within half a second.
+    fn forecasts(&self, is_brief: bool) -> BoxFuture<'_, Result<Vec<Forecast>, AdminError>> {
+        let _ = is_brief;
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
+    /// Answers a [request](skein_web::status::drill::Request) of `skein drill --for`. It waits for other nodes.
+    fn drill(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
+        drop(request);
+        Box::pin(std::future::ready(Err(AdminError("this node leads no drills".to_owned()))))
     }
 
     /// The node's registry, if it has one.

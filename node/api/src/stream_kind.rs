@@ -54,6 +54,8 @@ kinds! {
     Tunnel: "tunnel-packets", 3;
     /// Asks a peer about images, or for a layer.
     Images: "share-images", 3;
+    /// Asks for forecasts of losses, or for a peer's part in a drill.
+    Drill: "drill-request", 3;
 }
 
 impl StreamKind {

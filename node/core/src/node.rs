@@ -29,6 +29,7 @@ mod decision;
 mod departure;
 mod devices;
 mod disk;
+mod drill;
 mod durability;
 #[cfg(test)]
 mod fixture;

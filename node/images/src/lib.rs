@@ -11,6 +11,7 @@ mod choice;
 mod endpoint;
 mod ensure;
 mod fetch;
+mod holders;
 mod install;
 mod oci;
 mod peers;

@@ -249,6 +249,7 @@ fn start_services(
         host: host.clone(),
         backup_jobs,
         proxy: running.proxy_report.subscribe(),
+        drills: super::drill::Drills::new(handle, &images, &running.network_plan, config.listen.port()),
         outbound: Outbound::default(),
         has_state: AtomicBool::default(),
     });
@@ -271,7 +272,8 @@ fn start_services(
     let logs = Arc::new(LogServer::new(daemon.clone()));
     let bridge = network::Bridge::start(&mut tasks, handle, net, &running.network_plan);
     let (usage, key_manager) = (daemon.clone(), key_manager.clone());
-    let streams = Streams { logs, sessions, usage, key_manager, backups, bridge, images };
+    let streams =
+        Streams { logs, sessions, usage, key_manager, backups, bridge, images, drills: daemon.drills.clone() };
     tasks.spawn(forward(events, handle.clone(), admission, streams, book.clone()));
     let proxy = ingress::Proxy { daemon: daemon.clone(), api: opened.clone(), report: running.proxy_report.clone() };
     tasks.spawn(proxy.run(running.network_plan.clone()));

@@ -29,6 +29,7 @@ use skein_model::{conflicts, request as core};
 use skein_net::NetHandle;
 use skein_runtime::meter::Meter;
 use skein_runtime::{LogOptions, RuntimeHandle};
+use skein_web::status::drill::Forecast;
 use tokio::io::DuplexStream;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -77,6 +78,7 @@ pub(crate) struct Daemon {
     pub(crate) backup_jobs: mpsc::Sender<DuplexStream>,
     /// How the Ingress proxy does.
     pub(crate) proxy: watch::Receiver<Arc<ingress::Report>>,
+    pub(crate) drills: Arc<super::drill::Drills>,
     /// Open streams to peers.
     pub(crate) outbound: Outbound,
     /// Whether the node has its cluster's state. Never reset.
@@ -271,6 +273,14 @@ impl Backend for Daemon {
 
     fn notify(&self, shell: Arc<Shell>, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
         super::notify::answer(self, shell, request).boxed()
+    }
+
+    fn forecasts(&self, is_brief: bool) -> BoxFuture<'_, Result<Vec<Forecast>, AdminError>> {
+        super::drill::forecasts(self, is_brief).map(|all| all.map_err(|error| AdminError(error.to_string()))).boxed()
+    }
+
+    fn drill(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
+        async move { super::drill::lead(self, &request).await.map_err(|error| AdminError(error.to_string())) }.boxed()
     }
 
     fn port_warnings(&self, name: ApiRef, object: Value) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {

@@ -35,6 +35,7 @@ pub(super) struct Streams {
     pub(super) backups: Arc<Backups>,
     pub(super) bridge: Arc<Bridge>,
     pub(super) images: Arc<skein_images::Images>,
+    pub(super) drills: Arc<super::drill::Drills>,
 }
 
 impl Streams {
@@ -55,6 +56,7 @@ impl Streams {
                 Some(StreamKind::Restore) => Box::pin(self.backups.receive_volume(&header, stream)).await,
                 Some(StreamKind::Tunnel) => self.bridge.serve(peer, stream).await,
                 Some(StreamKind::Images) => self.images.serve_peer(peer, stream).await,
+                Some(StreamKind::Drill) => self.drills.serve(peer, stream).await,
                 Some(StreamKind::BackupJob) | None => {
                     warn!(%peer, "a peer requested a kind of stream that this node does not serve; it may have a newer skein");
                     stream_kind::refuse(stream).await;

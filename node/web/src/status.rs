@@ -3,6 +3,7 @@
 mod backups;
 mod checkup;
 mod custom;
+pub mod drill;
 mod exposed;
 mod machines;
 mod merge;
@@ -253,6 +254,9 @@ pub struct Status {
     /// How old the last good backup is, in a sentence; empty if there are no backups.
     #[serde(default)]
     pub backup: String,
+    /// The first thing that would stop if one machine or site were lost, in a sentence. It is no trouble.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub would_stop: Option<String>,
 }
 
 impl Status {
@@ -293,7 +297,15 @@ impl Status {
             workloads,
             volumes,
             troubles,
+            would_stop: None,
         }
+    }
+
+    /// Whether all is well and nothing starts, on more than one machine. Only then is it of interest what a loss would stop.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        let is_busy = self.workloads.iter().any(|workload| workload.state == State::Busy);
+        self.level == Level::Ok && self.machines.len() > 1 && !is_busy
     }
 }
 

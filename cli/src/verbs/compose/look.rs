@@ -75,7 +75,10 @@ async fn objects(client: Option<Client>, project: &Project) -> Result<Vec<Value>
 pub(super) async fn ps(client: &Client, cluster: &Cluster, flags: &PsFlags) -> Result<(), Failure> {
     let mut services = progress::services(cluster, &flags.named)?;
     for service in services.iter().filter(|service| service.is_mixed) {
-        warn(format!("{} is a mix of two `up`s, or was edited; the next `up` mends it", service.service));
+        warn(format!(
+            "{} is a mix of two `up`s, was edited or was rolled back; the next `up` applies the files again",
+            service.service
+        ));
     }
     services.retain(|service| flags.all || !matches!(service.state, Stage::Completed | Stage::Stopped));
     let lines: Vec<String> = if flags.names {

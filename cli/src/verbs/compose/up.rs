@@ -222,6 +222,7 @@ pub(super) async fn wait(
 ) -> Result<(), Failure> {
     let (begun, mut changed, mut screen) = (Instant::now(), Instant::now(), Screen::stdout());
     let mut known: BTreeMap<String, (String, Stage, Instant)> = BTreeMap::new();
+    let mut was_mixed: BTreeMap<String, bool> = BTreeMap::new();
     loop {
         refresh(client, cluster).await?;
         let services = progress::services(cluster, named)?;
@@ -243,6 +244,11 @@ pub(super) async fn wait(
                 }
             }
             let next = format!("see: skein compose logs {}", service.service);
+            // What runs after a rollback is not what was asked for.
+            if was_mixed.insert(service.service.clone(), service.is_mixed) == Some(false) && service.is_mixed {
+                let what = format!("{} was rolled back, or changed by somebody else", service.service);
+                return Err(Failure::new(what).next("see: skein history"));
+            }
             if !service.is_up(healthy, since.elapsed().as_secs()).map_err(|why| Failure::new(why).next(next))? {
                 open.push(service);
             }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein_control::controllers::{ControllerState, Plan, Step, autoscale, nodes_to_measure, rebalance, reconcile};
+use skein_control::controllers::{
+    ControllerState, Plan, Step, autoscale, nodes_to_measure, rebalance, reconcile, roll_back,
+};
 use skein_control::view::{Component, Release, View};
 use skein_crdt_state::{Envelope, Kind, ObjectKey};
 use skein_gossip::{Instant, NodeId, Now};
@@ -135,6 +137,7 @@ impl Node {
         let view = self.view(now);
         let mut plan = reconcile(&view, &mut self.controller_state);
         rebalance(&view, &mut self.controller_state, &mut plan);
+        roll_back(&view, &self.store, &mut self.controller_state, &mut plan);
         let next = plan.next.unwrap_or(Instant(u64::MAX)).min(now.mono + RECONCILE_EVERY);
         let is_cut = plan.is_cut;
         self.carry_out(now, plan);

@@ -8,6 +8,9 @@ use crate::status::Problem;
 
 /// The partition policy annotation.
 pub(crate) const PARTITION_ANNOTATION: &str = "skein.dev/partition";
+/// The annotation for automatic rollbacks, and its values.
+const ROLLBACK_ANNOTATION: &str = "skein.dev/rollback";
+const ROLLBACKS: [&str; 2] = ["auto", "off"];
 /// Maximum bytes that all annotations of an object may have together.
 const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 
@@ -20,6 +23,14 @@ pub(super) fn check(resource: &Resource, object: &Value, problems: &mut Vec<Prob
         problems.push(Problem::invalid("metadata.name", &name.into(), &why));
     }
     annotations(metadata, "metadata", problems);
+    let rollback = &metadata["annotations"][ROLLBACK_ANNOTATION];
+    if rollback.as_str().is_some_and(|value| !ROLLBACKS.contains(&value)) {
+        problems.push(Problem::not_supported(
+            format!("metadata.annotations[{ROLLBACK_ANNOTATION}]"),
+            rollback,
+            &ROLLBACKS,
+        ));
+    }
     let owners = || metadata["ownerReferences"].as_array().into_iter().flatten();
     if owners().filter(|owner| owner["controller"] == true).count() > 1 {
         let why = "Only one reference can have Controller set to true";
