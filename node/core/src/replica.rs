@@ -32,6 +32,8 @@ const RESIGN_AFTER: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// The pause between a service that failed and the next promotion.
 const RESTART_AFTER: Duration = Duration::from_secs(2);
+/// How long a volume that is over may take to be unmounted. On a full disk that never ends, and the volume must go all the more.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What one step decides by.
 pub(crate) struct Facts<'a> {
@@ -75,6 +77,7 @@ pub(crate) struct Replica {
     pause_until: Instant,
     primary_missing_since: Option<Instant>,
     unusable_since: Option<Instant>,
+    unmounting_since: Option<Instant>,
     /// When to step again without news.
     wake: Option<Instant>,
 }
@@ -117,6 +120,24 @@ impl Replica {
             }
             order => *order = if *observed == Observed::default() { Order::Keep } else { then },
         }
+    }
+
+    /// As [`Replica::end`], but a mounted volume is unmounted first. Ending its service is like a power cut, and the copy in the trash
+    /// would lack what programs have written without a flush.
+    pub(crate) fn unmount_and_end(&mut self, now: Instant, usage: Usage, observed: &Observed, then: Order) {
+        let is_mounted = observed.serving.as_ref().is_some_and(|serving| serving.is_mounted && !serving.has_failed);
+        if usage == Usage::Unused
+            && is_mounted
+            && let Order::Serve(service) = &mut self.order
+        {
+            (service.mount, service.copies, service.required) = Default::default();
+            let since = *self.unmounting_since.get_or_insert(now);
+            self.wake = None;
+            if !self.has_come(now, since + UNMOUNT_TIMEOUT) {
+                return;
+            }
+        }
+        self.end(usage, observed, then);
     }
 
     /// Updates the order, and returns what to propose. The caller reports the outcome to [`Replica::decided`].

@@ -6,7 +6,7 @@ mod beneath;
 mod files;
 mod group;
 pub mod markers;
-mod size;
+pub mod size;
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;

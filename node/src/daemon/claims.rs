@@ -1,16 +1,59 @@
-//! Looks after the folders of claims, and reports the size of the data directory's disk.
+//! Looks after the folders of claims and the data of deleted ones, and reports the size of the data directory's disk.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
+use tracing::warn;
+
+use super::backend::Daemon;
 use crate::core_handle::CoreHandle;
+
+mod revival;
+pub(super) mod trash;
 
 /// The retry delay while the node cannot report its disk size yet.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// How many warnings are remembered. Beyond that they are all forgotten, and logged again.
+const MAX_WARNINGS: usize = 1024;
+
+/// What the tasks that look after claims share.
+pub(crate) struct Claims {
+    pub(super) data_dir: PathBuf,
+    /// Signals that a claim is about to be created which wants data from the trash.
+    pub(super) expected: Notify,
+}
+
+impl Claims {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        Claims { data_dir: data_dir.to_owned(), expected: Notify::new() }
+    }
+}
+
+/// The warnings that a task has logged, which meets the same trouble at each of its rounds.
+#[derive(Default)]
+pub(super) struct Warnings(BTreeSet<String>);
+
+impl Warnings {
+    /// Logs a warning if it is new, and returns whether it is.
+    pub(super) fn warn_once(&mut self, message: &str) -> bool {
+        if self.0.len() >= MAX_WARNINGS {
+            self.0.clear();
+        }
+        let is_new = self.0.insert(message.to_owned());
+        if is_new {
+            warn!("{message}");
+        }
+        is_new
+    }
+}
 
 /// Manages pod storage until the node stops.
-pub(super) async fn run(data_dir: PathBuf, core: CoreHandle) {
-    tokio::join!(report_capacity(data_dir.clone(), core.clone()), super::folders::run(data_dir, core));
+pub(super) async fn run(daemon: Arc<Daemon>) {
+    let capacity = report_capacity(daemon.claims.data_dir.clone(), daemon.core.clone());
+    tokio::join!(capacity, super::folders::run(&daemon), daemon.sweep_trash());
 }
 
 /// Reports the node's ephemeral storage once: as with a kubelet it is the size of the disk that has the pods' volumes.

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::DaemonConfig;
+use super::claims::trash;
 use crate::core_handle::CoreHandle;
 
 /// The derivation context of the key by which copies know each other.
@@ -189,6 +190,10 @@ impl Copies {
                 })
             }
             (Order::Delete, Some(None)) => Box::new(|host, id| host.discard(id, false).map(drop)),
+            (Order::Trash(entry), Some(None)) => {
+                let (core, entry) = (self.core.clone(), entry.clone());
+                Box::new(move |host, id| host.give_away(id, |copy| trash::put(&core, id, &entry, copy)))
+            }
             // A copy whose header is damaged cannot catch up, but a person may still want its data.
             (Order::SetAside | Order::Receive, Some(None))
                 if *order == Order::SetAside || seen.is_some_and(|seen| seen.is_header_damaged) =>

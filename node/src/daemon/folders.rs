@@ -1,50 +1,54 @@
-//! Watches the folders of this node's claims: tells the core which are missing, and removes those that it has given up.
+//! Watches the folders of this node's claims: tells the core which are missing, and moves those that it has given up to the trash.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use skein_core::node::OwnFolder;
-use skein_model::objects::volume_claim::VOLUMES_FOLDER;
 use skein_runtime::volumes::markers::{self, Presence};
-use tokio::task::spawn_blocking;
-use tracing::{info, warn};
+use tokio::time::Instant;
 
-use crate::core_handle::CoreHandle;
+use super::backend::Daemon;
+use super::claims::Warnings;
+use super::peer_calls::blocking;
 
-/// How often the folders are looked for.
+/// How often the folders are looked for: for [`EAGER_FOR`] after an undo has asked for data, and otherwise.
+const EAGER_INTERVAL: Duration = Duration::from_millis(200);
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+const EAGER_FOR: Duration = Duration::from_secs(5);
 /// How often those of deleted claims are.
 const REMOVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs until the node stops.
-pub(super) async fn run(data_dir: PathBuf, core: CoreHandle) {
-    tokio::join!(watch(&data_dir, &core), remove_deleted(&data_dir, &core));
+pub(super) async fn run(daemon: &Daemon) {
+    tokio::join!(watch(daemon), remove_deleted(daemon));
 }
 
-async fn watch(data_dir: &Path, core: &CoreHandle) {
-    // Each folder that cannot be looked at is logged once.
-    let mut unreadable = BTreeSet::new();
-    while let Ok(folders) = core.query(|node, _| node.own_folders()).await {
+async fn watch(daemon: &Daemon) {
+    let (mut warnings, mut eager_until) = (Warnings::default(), Instant::now());
+    loop {
+        let returned = daemon.return_data(&mut warnings).await;
+        let Ok(folders) = daemon.ask(|node, _| node.own_folders()).await else { return };
         for folder in folders {
-            let (dir, own) = (data_dir.to_owned(), folder.clone());
-            let found = spawn_blocking(move || look(&dir, &own)).await.unwrap_or_else(|error| Err(error.into()));
-            let is_missing = match found {
-                Ok(Presence::New) if !folder.is_reclaimed => continue,
+            let (dir, own) = (daemon.claims.data_dir.clone(), folder.clone());
+            let is_missing = match blocking(move || look(&dir, &own)).await {
+                Ok(Presence::New) if !folder.is_reclaimed && !returned.contains(&folder.home.key) => continue,
                 Ok(presence) => presence != Presence::Present,
                 Err(error) => {
-                    if unreadable.insert(folder.marker.name) {
-                        warn!(folder = folder.home.folder.path, %error, "the folder of a claim cannot be read");
-                    }
+                    let path = &folder.home.folder.path;
+                    warnings.warn_once(&format!("the folder {path} of a claim cannot be read: {error}"));
                     continue;
                 }
             };
-            if core.query(move |node, now| node.note_folder(now, &folder.home, is_missing)).await.is_err() {
+            if daemon.ask(move |node, now| node.note_folder(now, &folder.home, is_missing)).await.is_err() {
                 return;
             }
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        let interval = if Instant::now() < eager_until { EAGER_INTERVAL } else { LOOK_INTERVAL };
+        if tokio::time::timeout(interval, daemon.claims.expected.notified()).await.is_ok() {
+            eager_until = Instant::now() + EAGER_FOR;
+        }
     }
 }
 
@@ -58,29 +62,21 @@ fn look(data_dir: &Path, folder: &OwnFolder) -> io::Result<Presence> {
     Ok(presence)
 }
 
-/// Removes the folders of deleted claims. The core must allow it twice in a row: a node that catches up may learn of a claim's deletion
-/// just before it learns that its volume is retained.
-async fn remove_deleted(data_dir: &Path, core: &CoreHandle) {
-    let dir = data_dir.join(VOLUMES_FOLDER);
-    // Each failed removal is logged once.
-    let (mut allowed, mut stays) = (BTreeSet::new(), BTreeSet::new());
+/// Moves the folders of deleted claims to the trash. The core must allow it twice in a row: a node that catches up may learn of a claim's
+/// deletion just before it learns that its volume is retained.
+async fn remove_deleted(daemon: &Daemon) {
+    let (mut allowed, mut warnings) = (BTreeSet::new(), Warnings::default());
     loop {
         tokio::time::sleep(REMOVE_INTERVAL).await;
-        // Without a claim there is no such folder, and what cannot be listed stays.
-        let entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-        let mut names: BTreeSet<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-        let gone = core.query(move |node, _| {
+        let mut names = daemon.folder_names();
+        let gone = daemon.ask(move |node, _| {
             names.retain(|name| node.may_remove_volume(name));
             names
         });
         let Ok(gone) = gone.await else { return };
-        for name in gone.intersection(&allowed) {
-            match tokio::fs::remove_dir_all(dir.join(name)).await.and_then(|()| markers::forget(data_dir, name)) {
-                Ok(()) => info!(%name, "the folder of a claim that was deleted is removed"),
-                Err(error) if stays.insert(name.clone()) => {
-                    warn!(%name, %error, "the folder of a claim that was deleted stays; remove it by hand");
-                }
-                Err(_) => {}
+        for name in &gone & &allowed {
+            if let Err(error) = daemon.trash_folder(name.clone()).await {
+                warnings.warn_once(&format!("the folder {name} of a deleted claim stays; remove it by hand: {error}"));
             }
         }
         allowed = gone;

@@ -23,8 +23,9 @@ use crate::{files, fuse, keeper, receiver, worker};
 
 mod filesystem;
 
-/// The directories in the data directory.
-const COPIES: &str = "copies";
+/// The parent of all copies in the data directory.
+pub const COPIES: &str = "copies";
+/// That of their mounts.
 const MOUNTS: &str = "mounts";
 /// How long a process may take to start or to end.
 const PROCESS_LIMIT: Duration = Duration::from_secs(5);
@@ -278,6 +279,16 @@ impl Host {
         ));
         fs::rename(&copy, &new).and_then(|()| files::sync_dir(&self.data.join(COPIES)))?;
         if keeps_files { Ok(new) } else { fs::remove_dir_all(&new).map(|()| new) }
+    }
+
+    /// Has `take` move away a copy that is neither served nor received, given its directory. Slow.
+    ///
+    /// # Errors
+    /// When it is still open, or `take` fails.
+    pub fn give_away(&self, id: &str, take: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let copy = self.copy(id);
+        let map = files::open(&copy.join(MAP))?;
+        files::lock(&map).and_then(|()| take(&copy))
     }
 
     /// Ends all processes and mounts. The copies stay. Slow.

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
 use crate::blocks::span;
-use crate::store::{self, DATA, Header, NAME, State};
+use crate::store::{self, DATA, Header, NAME, State, Store};
 use crate::{EXTENT_BYTES, files, invalid, rounded};
 
 /// The extension of directories that are being made or deleted. The daemon removes them at its start.
@@ -91,6 +91,21 @@ impl Drop for Import {
         // It is not there once it is finished.
         let _ = fs::remove_dir_all(&self.dir);
     }
+}
+
+/// Turns the copy in `dir` into the first copy of the claim `name`. Its content stays. It can be repeated after a crash.
+///
+/// # Errors
+/// When the copy was never complete or is still open, or the disk fails.
+pub fn make_first_copy(dir: &Path, name: &str) -> io::Result<()> {
+    // Opening it applies a catch-up that was committed.
+    let store = Store::open(dir, 0)?;
+    if store.header().state == State::Partial {
+        return Err(invalid("the copy is incomplete"));
+    }
+    store.flush()?;
+    store.update(|header| (header.state, header.epoch) = (State::Complete, 0))?;
+    files::replace(&dir.join(NAME), name.as_bytes()).and_then(|()| files::sync_dir(dir))
 }
 
 fn extents_with_data(file: &File) -> io::Result<Vec<u32>> {

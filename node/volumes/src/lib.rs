@@ -30,8 +30,8 @@ mod view;
 mod wire;
 mod worker;
 
-pub use host::{Host, Observation, Serving};
-pub use import::Import;
+pub use host::{COPIES as COPIES_FOLDER, Host, Observation, Serving};
+pub use import::{Import, make_first_copy};
 pub use orders::{LinkState, LinkStatus, Peer, Service};
 pub use store::{Header, State};
 pub use view::View;

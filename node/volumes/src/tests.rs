@@ -281,3 +281,19 @@ proptest! {
         prop_assert_eq!(first.content(), second.content());
     }
 }
+
+#[test]
+fn a_copy_from_the_trash_keeps_its_committed_catch_up_and_is_replicated_from_the_first_epoch() {
+    let (first, second) = (Machine::with_first_copy(1), Machine::new(2));
+    let store = Store::open(&first.copy(), 0).unwrap();
+    store.update(|header| header.epoch = 9).unwrap();
+    let mut redo = Redo::begin(&store).unwrap();
+    redo.write(&store, &(0..BLOCK_BYTES), Some(&[5; BLOCK_BYTES as usize])).unwrap();
+    redo.commit(&store).unwrap();
+    drop((redo, store));
+    crate::make_first_copy(&first.copy(), "heir").unwrap();
+    assert_eq!((Header::read(&first.copy()).unwrap().epoch, first.byte(0)), (0, 5));
+    first.serve(1).sync(&second);
+    assert_eq!(second.content(), first.content());
+    assert_eq!(fs::read_to_string(second.copy().join("name")).unwrap(), "heir");
+}

@@ -11,13 +11,17 @@ use skein_model::copies::{
 use skein_model::objects::persistent_volume::VolumeSource;
 use skein_model::objects::pod::volume::HostPath;
 use skein_model::objects::source::SourceData;
-use skein_model::objects::volume_claim::mount_folder;
+use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, mount_folder};
 use skein_model::request::{LeaveError, RequestId, WriteOp, WriteRequest};
 
 use super::decision::By;
 use super::durability::placeholder_write;
 use super::{Effect, Node, Wait};
 use crate::replica::{Facts, Proposal, Replica};
+
+mod trash;
+
+pub use trash::Heir;
 
 /// The first id of the node's own requests. Shells count theirs from 0.
 pub(super) const FIRST_OWN_REQUEST: RequestId = 1 << 63;
@@ -33,6 +37,7 @@ pub(super) struct Copies {
     /// The volume of each open proposal.
     proposals: BTreeMap<RequestId, ObjectKey>,
     requests: u64,
+    deletions: trash::Deletions,
     /// Whether the facts may have changed since the last step.
     pub(super) is_due: bool,
 }
@@ -72,6 +77,10 @@ impl Node {
         for change in changes {
             let StoreChange::Object(key) = change else { continue };
             if let Some(volume) = copies::volume_of(key) {
+                if volume.kind().as_str() == VOLUME_CLAIM_KIND && self.store.is_over(&volume) {
+                    let record = self.copies.volumes.get(&volume).and_then(|volume| volume.record.clone());
+                    self.copies.deletions.note(volume.clone(), record);
+                }
                 copies::refresh(&mut self.copies.volumes, &self.store, volume);
             }
         }
@@ -80,6 +89,7 @@ impl Node {
 
     /// Steps each volume that concerns this node, if anything has changed. Returns whether it did.
     pub(super) fn step_copies(&mut self, now: Now) -> bool {
+        self.copies.deletions.date(now);
         for (id, outcome) in self.decisions.take_own_replies() {
             let local = self.copies.proposals.remove(&id).and_then(|key| self.copies.local.get_mut(&key));
             local.into_iter().for_each(|local| local.replica.decided(now.mono, outcome.is_ok(), &mut self.rng));
@@ -137,8 +147,14 @@ impl Node {
         } else if self.store.is_over(key) {
             // A pod that names a later claim of this name does not keep this one.
             let is_replaced = self.store.current_incarnation(&key.name_key()).is_some() && !local.is_mounted;
-            let then = if self.is_unsaved(key) { Order::SetAside } else { Order::Delete };
-            local.replica.end(if is_replaced { Usage::Unused } else { usage }, observed, then);
+            let then = if self.is_unsaved(key) {
+                Order::SetAside
+            } else if key.kind().as_str() == VOLUME_CLAIM_KIND {
+                Order::Trash(Box::new(self.entry_of_copy(now, key, observed)))
+            } else {
+                Order::Delete
+            };
+            local.replica.unmount_and_end(now.mono, if is_replaced { Usage::Unused } else { usage }, observed, then);
         } else if let Some(volume) = self.copies.volumes.get(key).filter(|_| self.has_state()) {
             let members = self.store.members();
             let facts = Facts {

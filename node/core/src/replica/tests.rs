@@ -174,3 +174,19 @@ fn the_next_pod_waits_until_an_unmount_is_over() {
     scene.step();
     assert!(scene.service().mount);
 }
+
+#[test]
+fn a_deleted_volume_is_unmounted_before_its_service_ends_unless_that_takes_too_long() {
+    for (is_mounted, after) in [(false, Duration::ZERO), (true, UNMOUNT_TIMEOUT)] {
+        let Scene { mut replica, mut observed, now, .. } = Scene::held(&[ME, OTHER]);
+        observed.serving = Some(Serving { is_mounted: true, ..Serving::default() });
+        replica.unmount_and_end(now, Usage::Ending, &observed, Order::Delete);
+        assert!(matches!(replica.order(), Order::Serve(service) if service.mount));
+        replica.unmount_and_end(now, Usage::Unused, &observed, Order::Delete);
+        assert!(matches!(replica.order(), Order::Serve(service) if !service.mount && service.required.is_empty()));
+        assert_eq!(replica.wake(), Some(now + UNMOUNT_TIMEOUT));
+        observed.serving = Some(Serving { is_mounted, ..Serving::default() });
+        replica.unmount_and_end(now + after, Usage::Unused, &observed, Order::Delete);
+        assert_eq!(replica.order(), &Order::Delete);
+    }
+}

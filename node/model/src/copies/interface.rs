@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
+
+use crate::objects::volume_claim::trash::Entry;
 
 /// What this node's pods need of a volume, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -40,6 +43,8 @@ pub enum Order {
     Delete,
     /// Keep its files under another name, for the user.
     SetAside,
+    /// Move it to the trash, since its claim is deleted.
+    Trash(Box<Entry>),
 }
 
 /// How a primary serves a volume. It outlives the daemon, but not the machine's boot.
@@ -84,7 +89,7 @@ pub struct Observed {
 }
 
 /// What a node's disk holds of a volume.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum CopyState {
     /// Nothing.
     #[default]

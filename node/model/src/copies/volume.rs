@@ -11,6 +11,7 @@ use skein_gossip::NodeId;
 use super::{MAX_BYTES, NODES_ANNOTATION, RESTORING_ANNOTATION, Record, SNAPSHOT_KIND, STALE_ANNOTATION};
 use crate::objects::persistent_volume::VolumeRequest;
 use crate::objects::volume_claim::VOLUME_CLAIM_KIND;
+use crate::objects::volume_claim::revival::Revived;
 
 /// The leader's note on a claim or snapshot, without [`NOTE_PREFIX`].
 const NOTE: &str = "copies";
@@ -49,6 +50,8 @@ pub enum Source {
     Volume(NameKey),
     /// From a backup.
     Backup,
+    /// From the trash of one node, see [`Revived`].
+    Trash,
 }
 
 /// Where the leader wants a volume's copies. It merges like any field: no flushed write depends on it.
@@ -64,7 +67,12 @@ pub struct Note {
 
 impl Note {
     pub(crate) fn of(object: &ObjectState) -> Option<Self> {
-        match object.get(&format!("{NOTE_PREFIX}{NOTE}"))? {
+        Self::read(|path| object.get(path))
+    }
+
+    /// Reads it from the leaves that `get` finds.
+    pub(crate) fn read<'a>(get: impl Fn(&str) -> Option<&'a Scalar>) -> Option<Self> {
+        match get(&format!("{NOTE_PREFIX}{NOTE}"))? {
             Scalar::Json(text) => serde_json::from_str(text).ok(),
             _ => None,
         }
@@ -93,6 +101,7 @@ impl Volume {
             bytes: VolumeRequest::of(&json["spec"]).bytes.min(MAX_BYTES),
             source: match annotation(RESTORING_ANNOTATION) {
                 Some(_) => Source::Backup,
+                None if Revived::of(object).is_some() => Source::Trash,
                 None => {
                     noted_source(object).or_else(|| source(key, &json["spec"])).map_or(Source::Empty, Source::Volume)
                 }

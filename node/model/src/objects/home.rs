@@ -36,7 +36,12 @@ pub struct FolderState {
 
 impl FolderState {
     pub(super) fn of(object: &ObjectState) -> Self {
-        let number = |note: &str| u32::try_from(object.get(&format!("{NOTE_PREFIX}{note}"))?.as_int()?).ok();
+        Self::read(|path| object.get(path))
+    }
+
+    /// Reads it from the leaves that `get` finds.
+    pub(super) fn read<'a>(get: impl Fn(&str) -> Option<&'a Scalar>) -> Self {
+        let number = |note: &str| u32::try_from(get(&format!("{NOTE_PREFIX}{note}"))?.as_int()?).ok();
         let round = number(ROUND_NOTE).unwrap_or(0);
         FolderState {
             round,

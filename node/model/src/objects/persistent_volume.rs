@@ -216,8 +216,6 @@ impl PersistentVolume {
     pub fn mismatch(&self, key: &ObjectKey, claim: &VolumeClaim) -> Option<&'static str> {
         let request = &claim.request;
         let named = claim.volume.as_deref().or(request.volume_name.as_deref());
-        let is_other =
-            |(namespace, name): &(String, String)| key.namespace() != Some(namespace.as_str()) || key.name() != name;
         let is_chosen = named.is_some() || self.reserved_for.is_some();
         // Manifests from clusters without a default class name none on either side.
         let class = request.class.as_deref().unwrap_or(LOCAL_CLASS);
@@ -230,7 +228,7 @@ impl PersistentVolume {
             (named.is_some_and(|name| name != self.key.name()), "the claim names another volume"),
             (self.is_released, "it is released; remove its claimRef to use it again"),
             (self.claim.as_ref().is_some_and(|bound| bound != key), "it is bound to another claim"),
-            (self.reserved_for.as_ref().is_some_and(is_other), "its claimRef names another claim"),
+            (self.is_reserved_for_another(key), "its claimRef names another claim"),
             (self.deletion.is_marked && self.claim.is_none(), "it is being deleted"),
             (self.is_copied && self.snapshot.is_none(), "its data is not in this cluster"),
             ((self.source.is_none() && !self.is_copied) || request.is_block, UNSUPPORTED),
@@ -240,6 +238,14 @@ impl PersistentVolume {
             (!request.modes.is_subset(&self.modes), "it lacks an access mode of the claim"),
         ];
         reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
+    }
+
+    /// Whether its `claimRef` has another namespace or name than this claim.
+    pub(super) fn is_reserved_for_another(&self, claim: &ObjectKey) -> bool {
+        let is_other = |(namespace, name): &(String, String)| {
+            claim.namespace() != Some(namespace.as_str()) || claim.name() != name
+        };
+        self.reserved_for.as_ref().is_some_and(is_other)
     }
 
     /// Whether it is reserved for a claim.

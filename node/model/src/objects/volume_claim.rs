@@ -15,6 +15,9 @@ use super::persistent_volume::{PersistentVolume, VolumeRequest};
 use super::terminating::Deletion;
 use crate::copies::{self, Note};
 
+pub mod revival;
+pub mod trash;
+
 /// The parent of all claim directories in the data directory.
 pub const VOLUMES_FOLDER: &str = "claims";
 /// The parent of the mounts of replicated volumes in the data directory.

@@ -11,7 +11,8 @@ const MAX_ENTRIES: usize = 1_000_000;
 const BLOCK_BYTES: u64 = 512;
 
 /// The bytes below a directory. Links are not followed, and unreadable entries count as zero.
-pub(super) fn of(root: &Path) -> u64 {
+#[must_use]
+pub fn of(root: &Path) -> u64 {
     let Ok(device) = root.symlink_metadata().map(|found| found.dev()) else { return 0 };
     let (mut open, mut linked) = (vec![root.to_path_buf()], BTreeSet::new());
     let (mut bytes, mut entries) = (0_u64, 0);

@@ -31,6 +31,11 @@ pub struct OwnFolder {
 impl Node {
     /// What pods here get of a claim that is not replicated. It has no volume if this node cannot reach its data.
     pub(super) fn claimed_volume(&self, object: &ObjectState) -> SourceData {
+        if self.as_heir(object).is_some() {
+            let name = object.key().name();
+            let why = format!("persistentvolumeclaim \"{name}\" waits for its data from the trash");
+            return SourceData { unmounted: Some(why), ..SourceData::default() };
+        }
         let (claim, cluster) = (VolumeClaim::of(object), &self.config.cluster);
         let named = PersistentVolume::named_by(&self.store, &claim);
         if let Some(home) = Home::of(object.key(), &claim, named.as_ref(), cluster).filter(|home| home.node == self.me)
@@ -115,18 +120,23 @@ impl Node {
         claims_of(&self.store, volume).iter().flat_map(|claim| self.users_of(claim)).collect()
     }
 
-    /// Whether a volume directory may be removed: its claim was deleted, it is not retained, and no local pod uses it. An unknown
-    /// claim may still arrive. A retained folder stays even if its PersistentVolume is deleted, as in Kubernetes.
+    /// The last claim of a volume directory, if that was deleted and the directory is not retained. An unknown claim may still arrive.
+    /// A retained folder stays even if its PersistentVolume is deleted, as in Kubernetes.
     #[must_use]
-    pub fn may_remove_volume(&self, folder: &str) -> bool {
-        let Some((namespace, name, uid)) = claim_of(folder) else { return false };
+    pub fn deleted_claim_of(&self, folder: &str) -> Option<ObjectKey> {
+        let (namespace, name, uid) = claim_of(folder)?;
         let volume = NameKey::root(&Kind::new(VOLUME_KIND), &format!("{VOLUME_PREFIX}{uid}"));
-        let last_claim = match self.store.current_incarnation(&volume) {
+        match self.store.current_incarnation(&volume) {
             Some(volume) => self.reclaims(&volume),
             None if self.store.is_over(&volume.with_incarnation(1)) => None,
             None => self.claim(namespace, name, uid).filter(|claim| self.store.is_over(claim)),
-        };
-        let Some(claim) = last_claim else { return false };
+        }
+    }
+
+    /// Whether a volume directory may be removed: it has a [deleted claim](Node::deleted_claim_of), and no local pod uses it.
+    #[must_use]
+    pub fn may_remove_volume(&self, folder: &str) -> bool {
+        let Some(claim) = self.deleted_claim_of(folder) else { return false };
         let source = SourceName::new(SourceKind::VolumeClaim, claim.name());
         // Pods of unknown slots might use any volume.
         self.agent.has_listed()
@@ -157,6 +167,7 @@ mod tests {
 
     use skein_crdt_state::{Edit, Scalar};
     use skein_model::objects::volume_claim::folder;
+    use skein_model::objects::volume_claim::revival::{Former, Rebinding, Revived};
     use skein_model::rendered::ApiRef;
     use skein_model::runtime::RuntimeEvent;
 
@@ -210,6 +221,46 @@ mod tests {
         assert!(host.node.may_remove_volume(&name) && host.node.own_folders()[0].is_reclaimed);
         host.node.store.delete(now(0), &volume).unwrap();
         assert!(!host.node.may_remove_volume(&name));
+    }
+
+    #[test]
+    fn pods_wait_for_a_folder_from_the_trash_until_it_is_found() {
+        let (mut host, old) = with_claim();
+        let (new, source) = (old.name_key().with_incarnation(2), Revived { from: old.clone(), node: host.node.me });
+        host.node.store.delete(now(0), &old).unwrap();
+        host.node.settle(now(0));
+        assert_eq!(host.node.claim_deleted_ms(now(9000), &old), now(0).wall_ms);
+        host.node.store.edit(now(0), &new, &[source.edit(), VolumeClaim::bind(&source.node)], "m").unwrap();
+        let waits = |node: &Node| node.claimed_volume(node.store.object(&new).unwrap()).unmounted.is_some();
+        assert!(waits(&host.node) && host.node.heirs()[0].from == old);
+        for is_missing in [true, false, false] {
+            assert!(waits(&host.node));
+            let home = host.node.own_folders().remove(0).home;
+            host.node.note_folder(now(0), &home, is_missing);
+        }
+        assert!(!waits(&host.node) && host.node.heirs().is_empty());
+    }
+
+    #[test]
+    fn a_retained_volume_is_bound_to_the_next_claim_unless_another_has_it() {
+        let (mut host, old) = with_claim();
+        let (cluster, new) = (host.node.store.cluster(), old.name_key().with_incarnation(2));
+        let volume = ObjectKey::root(&Kind::new(VOLUME_KIND), &volume_claim::volume_name(&old, &cluster), 1);
+        let stored = host.node.store.object(&old).unwrap().clone();
+        let leaves = stored.leaves().iter().map(|(path, leaf)| (path.clone(), leaf.value.clone())).collect();
+        let former = Former::of(old.clone(), &leaves);
+        assert_eq!(former.rebinding(&host.node.store, Some(&new)), Ok(None));
+        let edits = PersistentVolume::retaining(&old, &VolumeClaim::of(&stored), &cluster);
+        host.node.store.edit(now(0), &volume, &edits, "m").unwrap();
+        host.node.store.delete(now(0), &old).unwrap();
+        let other = old.owner().unwrap().child(old.kind(), "other", 1);
+        let bound = Rebinding { volume: Some(volume.clone()), edits: vec![VolumeClaim::bind_volume(volume.name())] };
+        assert_eq!(former.rebinding(&host.node.store, Some(&new)), Ok(Some(bound.clone())));
+        host.node.store.edit(now(0), &volume, &[PersistentVolume::bind(&new)], "m").unwrap();
+        assert_eq!(former.rebinding(&host.node.store, None), Ok(Some(bound)), "an interrupted undo can be repeated");
+        assert!(!PersistentVolume::of(&host.node.store, host.node.store.object(&volume).unwrap()).is_released);
+        host.node.store.edit(now(0), &volume, &[PersistentVolume::bind(&other)], "m").unwrap();
+        assert!(former.rebinding(&host.node.store, Some(&new)).is_err());
     }
 
     #[test]

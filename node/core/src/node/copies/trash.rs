@@ -1,0 +1,131 @@
+//! What the daemon must know to put the data of deleted claims into the trash, and to take it out for new ones. The rules are in
+//! [`skein_model::objects::volume_claim::trash`].
+
+use std::collections::BTreeMap;
+
+use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState};
+use skein_gossip::Now;
+use skein_model::copies::{CopyState, Observed, Record};
+use skein_model::objects::NAMESPACE_KIND;
+use skein_model::objects::volume_claim::revival::Revived;
+use skein_model::objects::volume_claim::trash::{CopyFacts, Entry};
+use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
+use skein_model::status::Event;
+
+use crate::node::Node;
+
+/// How many deletions are remembered. One that is forgotten counts as just made, and has no record.
+const MAX_DELETIONS: usize = 4096;
+
+/// The claims whose deletion this run of the daemon has seen.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    /// When it saw that, by the wall clock in milliseconds, and the claim's last record: the store drops that with the claim.
+    known: BTreeMap<ObjectKey, (u64, Option<Record>)>,
+    /// Those that have no time yet.
+    new: Vec<(ObjectKey, Option<Record>)>,
+}
+
+impl Deletions {
+    /// Notes a deletion. Of several notes of one claim the first counts.
+    pub(super) fn note(&mut self, claim: ObjectKey, record: Option<Record>) {
+        self.new.push((claim, record));
+    }
+
+    /// Gives the new ones their time.
+    pub(super) fn date(&mut self, now: Now) {
+        for (claim, record) in std::mem::take(&mut self.new) {
+            self.known.entry(claim).or_insert((now.wall_ms, record));
+            if self.known.len() > MAX_DELETIONS {
+                let oldest = self.known.iter().min_by_key(|(_, (ms, _))| *ms).map(|(claim, _)| claim.clone());
+                self.known.retain(|claim, _| Some(claim) != oldest.as_ref());
+            }
+        }
+    }
+}
+
+/// A claim that waits for data in this node's trash.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Heir {
+    /// The claim.
+    pub claim: ObjectKey,
+    /// The deleted claim whose data that is.
+    pub from: ObjectKey,
+    /// Whether it is replicated.
+    pub is_copied: bool,
+}
+
+impl Node {
+    /// When this node learned of a claim's deletion, in milliseconds since the Unix epoch. Now, if it does not remember.
+    #[must_use]
+    pub fn claim_deleted_ms(&self, now: Now, claim: &ObjectKey) -> u64 {
+        self.copies.deletions.known.get(claim).map_or(now.wall_ms, |(ms, _)| *ms)
+    }
+
+    /// The copies here that are to go to the trash, and those of `asked`, whose deletion this node may not have heard of.
+    #[must_use]
+    pub fn copies_in_place(&self, now: Now, asked: &[ObjectKey]) -> Vec<Entry> {
+        let is_meant = |key: &ObjectKey| match self.store.is_over(key) {
+            true => key.kind().as_str() == VOLUME_CLAIM_KIND && !self.is_unsaved(key),
+            false => asked.contains(key),
+        };
+        let copies = self.copies.inventory.iter().flat_map(|inventory| &inventory.copies);
+        let meant = copies.filter(|(key, observed)| observed.state != CopyState::Absent && is_meant(key));
+        meant.map(|(key, observed)| self.entry_of_copy(now, key, observed)).collect()
+    }
+
+    pub(super) fn entry_of_copy(&self, now: Now, claim: &ObjectKey, observed: &Observed) -> Entry {
+        let record = match self.copies.volumes.get(claim) {
+            Some(volume) => volume.record.clone(),
+            None => self.copies.deletions.known.get(claim).and_then(|(_, record)| record.clone()),
+        };
+        let facts = CopyFacts { state: observed.state, origin: observed.origin, epoch: observed.epoch, record };
+        Entry::in_place(claim.clone(), self.claim_deleted_ms(now, claim), Some(facts))
+    }
+
+    /// The claims that wait for data in this node's trash.
+    #[must_use]
+    pub fn heirs(&self) -> Vec<Heir> {
+        let kind = Kind::new(VOLUME_CLAIM_KIND);
+        self.store.live(&kind).filter_map(|claim| self.as_heir(claim)).collect()
+    }
+
+    pub(in crate::node) fn as_heir(&self, object: &ObjectState) -> Option<Heir> {
+        let revived = Revived::of(object).filter(|revived| revived.node == self.me)?;
+        let copied = self.copies.volumes.get(object.key());
+        let waits = match copied {
+            Some(volume) => volume.stored.is_none(),
+            None => {
+                let claim = VolumeClaim::of(object);
+                claim.node == Some(self.me) && claim.folder.round == 0 && !claim.folder.was_made
+            }
+        };
+        waits.then(|| Heir { claim: object.key().clone(), from: revived.from, is_copied: copied.is_some() })
+    }
+
+    /// The live claim with the namespace and the name of another, whose namespace may have been deleted too.
+    #[must_use]
+    pub fn namesake_of(&self, claim: &ObjectKey) -> Option<ObjectKey> {
+        let namespace =
+            self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), claim.namespace()?))?;
+        self.store.current_incarnation(&namespace.name_of_child(claim.kind(), claim.name()))
+    }
+
+    /// Reports trouble with the trash, as a warning about this node: the claim's namespace may be gone.
+    pub fn report_trash(&mut self, now: Now, reason: &str, message: String) {
+        self.event(Event {
+            kind: "Node".into(),
+            namespace: String::new(),
+            name: self.config.name.clone(),
+            uid: String::new(),
+            warning: true,
+            reason: reason.into(),
+            message,
+            source: "trash".into(),
+            first_ms: now.wall_ms,
+            last_ms: now.wall_ms,
+            count: 1,
+        });
+        self.settle(now);
+    }
+}

@@ -1,0 +1,311 @@
+//! How the data of a deleted claim comes back to the next claim of its name.
+//!
+//! 1. Creating that claim is the only step that counts. It carries a note, [`Revived`], that names the deleted claim and one node. That
+//!    node then renames the data out of its [trash](super::trash). So an undo that is interrupted has moved nothing.
+//! 2. A claim with that note gets no empty volume. Its pods wait for the data.
+//! 3. Data is chosen only once it is in the trash, so nothing writes to it.
+//! 4. Of a replicated volume the primary's copy comes back. The primary unmounts it first, and from the deletion on its flushes wait for
+//!    no other copy. So another whole copy does only if the volume was not in use.
+//! 5. The record ends with the claim, so each entry keeps the one that its node knew. The newest counts, of the latest epoch that a copy
+//!    has seen: a promotion that was never served may never have been decided.
+//! 6. Only a whole node can have been promoted since, so each of them must show its entry. Any other copy needs the user's consent.
+//! 7. Data comes back once. The other nodes' copies of it are outdated from then on.
+//! 8. A claim whose PersistentVolume has outlived it is bound to that again.
+
+use std::collections::BTreeMap;
+
+use skein_crdt_state::layout::NOTE_PREFIX;
+use skein_crdt_state::{Edit, Kind, LeafPath, NameKey, ObjectKey, ObjectState, Scalar, Store};
+use skein_gossip::NodeId;
+
+use super::trash::{CopyFacts, Entry, MAX_DISK_PERCENT, Stage};
+use super::{Flag, NODE_NOTE, VOLUME_KIND, VOLUME_NOTE, VOLUME_PREFIX, VolumeClaim, volume_name};
+use crate::copies::{CopyState, DEFAULT_COUNT, Note, Record, Volume};
+use crate::objects::home::FolderState;
+use crate::objects::persistent_volume::PersistentVolume;
+
+/// The note of [`Revived`], without [`NOTE_PREFIX`].
+const NOTE: &str = "revived";
+
+/// The entries of each node that has answered.
+pub type Entries = BTreeMap<NodeId, Vec<Entry>>;
+
+/// Where a claim's first data comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Revived {
+    /// The deleted claim.
+    pub from: ObjectKey,
+    /// The node whose trash has the data.
+    pub node: NodeId,
+}
+
+impl Revived {
+    /// Reads it from a claim.
+    #[must_use]
+    pub fn of(claim: &ObjectState) -> Option<Self> {
+        Self::parse(claim.get(&format!("{NOTE_PREFIX}{NOTE}"))?.as_str()?)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (node, from) = text.split_once(' ')?;
+        Some(Revived { from: from.parse().ok()?, node: node.parse().ok()? })
+    }
+
+    /// The edit that stores it.
+    #[must_use]
+    pub fn edit(&self) -> Edit {
+        Edit::set(&format!("{NOTE_PREFIX}{NOTE}"), Scalar::str(&format!("{} {}", self.node, self.from)))
+    }
+}
+
+/// Why a deleted claim's data cannot come back now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    /// These nodes had it, and have not answered.
+    Unreachable(Vec<NodeId>),
+    /// No node that has answered has it.
+    Gone,
+    /// It was dropped for room.
+    Dropped,
+    /// A later claim has had it.
+    Returned,
+    /// The best copy may lack writes.
+    Stale {
+        /// The node with that copy.
+        best: NodeId,
+        /// The nodes that may have a newer one, and have not answered.
+        silent: Vec<NodeId>,
+    },
+    /// The PersistentVolume of this name is another claim's now, or is being deleted.
+    VolumeTaken(String),
+}
+
+impl Obstacle {
+    /// What is wrong and what to do, as the end of a sentence that begins with "the data".
+    pub fn explain(&self, name: impl Fn(&NodeId) -> String) -> String {
+        let names = |nodes: &[NodeId]| nodes.iter().map(&name).collect::<Vec<_>>().join(" and ");
+        let backup = "take it from a backup with skein restore";
+        match self {
+            Obstacle::Unreachable(nodes) => {
+                format!("is on {}, which cannot be reached; undo again when that is back", names(nodes))
+            }
+            Obstacle::Gone => format!("is not in the trash of any machine that answers; {backup}"),
+            Obstacle::Dropped => format!("was dropped when its disk passed {MAX_DISK_PERCENT} %; {backup}"),
+            Obstacle::Returned => "has come back before; undo the deletion of the claim that got it".to_owned(),
+            Obstacle::Stale { best, silent } => {
+                let best = name(best);
+                let wait = match silent.as_slice() {
+                    [] => String::new(),
+                    silent => format!("undo again when {} can be reached, or ", names(silent)),
+                };
+                format!("has a copy on {best} that may lack the last writes; {wait}take that copy with --accept-stale")
+            }
+            Obstacle::VolumeTaken(volume) => format!(
+                "is in the PersistentVolume {volume}, which is another claim's now or is being deleted; see skein why pv/{volume}"
+            ),
+        }
+    }
+}
+
+/// The data that a claim is to get.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Choice {
+    /// Where it is.
+    pub source: Revived,
+    /// The nodes whose data has yet to reach the trash. The choice is final once there are none.
+    pub awaited: Vec<NodeId>,
+}
+
+/// How a claim is bound to the PersistentVolume of its predecessor.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Rebinding {
+    /// The volume, which must name the new claim. `None`: it was deleted, and the claim waits until it is created again.
+    pub volume: Option<ObjectKey>,
+    /// The new claim's notes.
+    pub edits: Vec<Edit>,
+}
+
+/// What the notes of a deleted claim say about its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Former {
+    /// Its key.
+    pub key: ObjectKey,
+    /// The node with its folder.
+    pub node: Option<NodeId>,
+    /// Set if it was replicated.
+    pub copies: Option<Note>,
+    /// Set if it was to get its data from the trash itself.
+    pub revived: Option<Revived>,
+    volume: Option<String>,
+    was_made: bool,
+    is_local: bool,
+}
+
+impl Former {
+    /// Reads a claim's last leaves.
+    #[must_use]
+    pub fn of(key: ObjectKey, leaves: &BTreeMap<LeafPath, Scalar>) -> Self {
+        let text = |note: &str| leaves.get(format!("{NOTE_PREFIX}{note}").as_str())?.as_str();
+        let (node, folder) = (text(NODE_NOTE), FolderState::read(|path| leaves.get(path)));
+        Former {
+            key,
+            node: node.and_then(|node| node.parse().ok()),
+            copies: Note::read(|path| leaves.get(path)),
+            revived: text(NOTE).and_then(Revived::parse).filter(|_| folder.round == 0),
+            volume: text(VOLUME_NOTE).filter(|_| node.is_none()).map(str::to_owned),
+            was_made: folder.was_made,
+            is_local: leaves.get(Flag::Local.path().as_str()) == Some(&Scalar::Bool(true)),
+        }
+    }
+
+    /// Whether it had got a volume of any kind.
+    #[must_use]
+    pub fn had_volume(&self) -> bool {
+        self.node.is_some() || self.copies.is_some() || self.volume.is_some()
+    }
+
+    /// How its successor `new` is bound, if a PersistentVolume keeps its data.
+    ///
+    /// # Errors
+    /// When that volume cannot be had.
+    pub fn rebinding(&self, store: &Store, new: Option<&ObjectKey>) -> Result<Option<Rebinding>, Obstacle> {
+        let name = self.volume.clone().unwrap_or_else(|| volume_name(&self.key, &store.cluster()));
+        let mut edits = vec![VolumeClaim::bind_volume(&name)];
+        let key = store.current_incarnation(&NameKey::root(&Kind::new(VOLUME_KIND), &name));
+        let Some(volume) = key.and_then(|key| Some(PersistentVolume::of(store, store.object(&key)?))) else {
+            // The files of a volume that a user wrote are never deleted.
+            return Ok((!name.starts_with(VOLUME_PREFIX)).then_some(Rebinding { volume: None, edits }));
+        };
+        if volume.is_provisioned() && volume.deletes_on_release {
+            return Ok(None);
+        }
+        // An interrupted undo has bound it to a claim that it did not create.
+        let is_free = |claim: &ObjectKey| {
+            let is_namesake = (claim.namespace(), claim.name()) == (self.key.namespace(), self.key.name());
+            Some(claim) == new || (is_namesake && !store.is_live(claim))
+        };
+        let is_taken = !volume.claim.as_ref().is_none_or(is_free) || volume.is_reserved_for_another(&self.key);
+        if is_taken || volume.deletion.is_marked {
+            return Err(Obstacle::VolumeTaken(name));
+        }
+        if volume.is_copied {
+            let snapshot = volume.snapshot.as_ref().filter(|snapshot| store.is_live(snapshot));
+            let Some(snapshot) = snapshot else { return Ok(None) };
+            edits.extend([self.first_note(), Volume::copy_from(snapshot)]);
+        }
+        Ok(Some(Rebinding { volume: Some(volume.key), edits }))
+    }
+
+    /// The notes of a successor that gets its data from the trash.
+    #[must_use]
+    pub fn edits(&self, source: &Revived) -> Vec<Edit> {
+        let place = if self.copies.is_some() { self.first_note() } else { VolumeClaim::bind(&source.node) };
+        // A claim that was bound to a retained folder has a class that gives folders, whatever its name.
+        let is_local = self.copies.is_none() && (self.is_local || self.volume.is_some());
+        [source.edit(), place].into_iter().chain(is_local.then(|| Flag::Local.set(true))).collect()
+    }
+
+    fn first_note(&self) -> Edit {
+        let count = self.copies.as_ref().map_or(DEFAULT_COUNT, |note| note.count.max(1));
+        Note { count, ..Note::default() }.edit()
+    }
+
+    /// Chooses the data in the trash for its successor `new`. `None`: it never had any.
+    ///
+    /// # Errors
+    /// When it had data that cannot come back now.
+    pub fn choose(
+        &self,
+        entries: &Entries,
+        new: Option<&ObjectKey>,
+        accept_stale: bool,
+    ) -> Result<Option<Choice>, Obstacle> {
+        let mut own = entries_of(&self.key, entries);
+        // Each side of a partition may have made a folder.
+        own.retain(|node, _| self.node.is_none_or(|home| home == *node));
+        let choice = |node: NodeId| {
+            let is_awaited =
+                |other: &&NodeId| own[*other].stage == Stage::InPlace && (**other == node || !accept_stale);
+            let awaited = own.keys().filter(is_awaited).copied().collect();
+            Some(Choice { source: Revived { from: self.key.clone(), node }, awaited })
+        };
+        for (node, entry) in &own {
+            if let Stage::Returned(claim) = &entry.stage {
+                return if Some(claim) == new { Ok(choice(*node)) } else { Err(Obstacle::Returned) };
+            }
+        }
+        if let Some(source) = self.revived.as_ref().filter(|_| own.is_empty()) {
+            // It may have been deleted before it got its data.
+            return match entries_of(&source.from, entries).get(&source.node) {
+                Some(entry) if entry.stage == Stage::Kept => {
+                    Ok(Some(Choice { source: source.clone(), awaited: Vec::new() }))
+                }
+                _ if entries.contains_key(&source.node) => Err(Obstacle::Gone),
+                _ => Err(Obstacle::Unreachable(vec![source.node])),
+            };
+        }
+        let record = newest_record(&own);
+        let mut holders: Vec<NodeId> = self.node.into_iter().collect();
+        match record {
+            Some(record) => holders.extend(&record.whole),
+            None => holders.extend(self.copies.iter().flat_map(|note| &note.targets)),
+        }
+        let had_data = self.was_made || self.volume.is_some() || (self.copies.is_some() && !holders.is_empty());
+        let silent: Vec<NodeId> = holders.into_iter().filter(|node| !entries.contains_key(node)).collect();
+        if let Some(node) = record.and_then(|record| current_copy(&own, record)) {
+            return Ok(choice(node));
+        }
+        match best(&own, record) {
+            Some(node) if accept_stale || own[&node].copy.is_none() => Ok(choice(node)),
+            Some(best) => Err(Obstacle::Stale { best, silent }),
+            None if !silent.is_empty() => Err(Obstacle::Unreachable(silent)),
+            None if own.values().any(|entry| entry.stage == Stage::Dropped) => Err(Obstacle::Dropped),
+            None if had_data => Err(Obstacle::Gone),
+            None => Ok(None),
+        }
+    }
+}
+
+/// The entry that each node has of one claim.
+type OfClaim<'a> = BTreeMap<NodeId, &'a Entry>;
+
+fn entries_of<'a>(claim: &ObjectKey, entries: &'a Entries) -> OfClaim<'a> {
+    entries.iter().filter_map(|(node, all)| Some((*node, all.iter().find(|entry| entry.claim == *claim)?))).collect()
+}
+
+fn newest_record<'a>(own: &OfClaim<'a>) -> Option<&'a Record> {
+    let copies: Vec<&'a CopyFacts> = own.values().copied().filter_map(|entry| entry.copy.as_ref()).collect();
+    let epoch = copies.iter().map(|copy| copy.epoch).max()?;
+    let records = copies.into_iter().filter_map(|copy| copy.record.as_ref());
+    records.filter(|record| record.epoch == epoch).max_by_key(|record| record.version)
+}
+
+/// A node whose copy is known to have every write.
+fn current_copy(own: &OfClaim<'_>, record: &Record) -> Option<NodeId> {
+    let primary = own.get(&record.primary)?.copy.as_ref()?;
+    if !record.whole.iter().all(|node| own.contains_key(node)) {
+        return None;
+    }
+    let is_sound = |node: &&NodeId| {
+        let copy = own.get(*node).filter(|entry| entry.has_data()).and_then(|entry| entry.copy.as_ref());
+        let is_complete = |copy: &CopyFacts| copy.state == CopyState::Complete && copy.origin == record.origin;
+        record.whole.contains(*node) && copy.is_some_and(is_complete)
+    };
+    // Only the primary is sure to know of a copy that has fallen behind.
+    let others_do = !record.in_use && primary.record.as_ref() == Some(record);
+    std::iter::once(&record.primary).chain(record.whole.iter().filter(|_| others_do)).find(is_sound).copied()
+}
+
+/// The node with a folder, or with the copy that is likely to lack the least.
+fn best(own: &OfClaim<'_>, record: Option<&Record>) -> Option<NodeId> {
+    let ranked = own.iter().filter(|(_, entry)| entry.has_data()).filter_map(|(node, entry)| {
+        let Some(copy) = &entry.copy else { return Some(((0, false, false), *node)) };
+        let is_usable = matches!(copy.state, CopyState::Complete | CopyState::Damaged);
+        let is_whole = record.is_some_and(|record| record.whole.contains(node));
+        is_usable.then_some(((copy.epoch, is_whole, record.is_some_and(|record| record.primary == *node)), *node))
+    });
+    ranked.max().map(|(_, node)| node)
+}
+
+#[cfg(test)]
+mod tests;

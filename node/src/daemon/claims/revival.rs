@@ -1,0 +1,262 @@
+//! Finds the data of deleted claims on all nodes, for an undo at this one. The rules are in
+//! `skein_model::objects::volume_claim::revival`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use skein_api::backend::{Backend as _, Stopped};
+use skein_api::claim_data::{ClaimData, DataError, DeletedClaim, KeptData};
+use skein_api::shell::now_ms;
+use skein_api::stream_kind::StreamKind;
+use skein_core::node::Node;
+use skein_crdt_state::{Edit, ObjectKey, Operation};
+use skein_gossip::NodeId;
+use skein_model::objects::persistent_volume::PersistentVolume;
+use skein_model::objects::volume_claim::revival::{Choice, Entries, Former, Obstacle, Rebinding};
+use skein_model::objects::volume_claim::trash::{Entry, Stage};
+use skein_model::release::THIRD_RELEASE;
+use skein_model::request::{Durability, WriteOp, WriteRequest};
+use tokio::time::Instant;
+
+use super::trash::Request;
+use crate::daemon::backend::Daemon;
+use crate::daemon::peer_calls::{self, CallError, name_of};
+
+/// How long a node may take to answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an undo waits until data is no longer in use. That is longer than a pod's usual grace period, and shorter than a request
+/// may take.
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(40);
+/// How often the nodes are asked meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What this node knows of the members.
+struct Members {
+    /// Of all, also those that have left.
+    names: BTreeMap<NodeId, String>,
+    alive: Vec<NodeId>,
+    /// Those that may have data and cannot be reached.
+    away: Vec<NodeId>,
+    is_quorate: bool,
+    is_upgraded: bool,
+}
+
+impl Members {
+    fn of(node: &Node) -> Self {
+        let members = node.store().members();
+        let hosts = members.active().iter().copied().filter(|id| !members.is_observer(id));
+        let (alive, away) = hosts.partition(|id| node.alive().contains(id));
+        Members {
+            names: members.iter().map(|member| (member.id, name_of(node, &member.id))).collect(),
+            alive,
+            away,
+            is_quorate: node.leadership().quorate,
+            is_upgraded: node.release() >= THIRD_RELEASE,
+        }
+    }
+
+    fn name(&self, node: &NodeId) -> String {
+        self.names.get(node).map_or_else(|| node.short(), String::clone)
+    }
+}
+
+/// Where a deleted claim's data is.
+enum Found {
+    /// It had none.
+    Nothing,
+    Volume(Rebinding),
+    /// With the names of the nodes that are awaited.
+    Trash(Choice, Vec<String>),
+}
+
+/// The error about a claim's data. `what` ends the sentence.
+fn error(claim: &ObjectKey, what: &str) -> DataError {
+    DataError(format!("the data of the claim {}/{} {what}", claim.namespace().unwrap_or_default(), claim.name()))
+}
+
+fn stopped(stopped: Stopped) -> DataError {
+    DataError(stopped.to_string())
+}
+
+impl Daemon {
+    /// The responses of these nodes, and why the others gave none.
+    async fn ask_trashes(&self, nodes: Vec<NodeId>, request: &Request) -> (Entries, Vec<(NodeId, CallError)>) {
+        let asked = nodes.into_iter().map(|node| async move {
+            let response: Result<Vec<Entry>, CallError> = if node == self.me {
+                let answer = tokio::time::timeout(CALL_TIMEOUT, self.answer_trash(request.clone()));
+                answer.await.unwrap_or(Err(CallError::Timeout))
+            } else {
+                peer_calls::call(self, (node, StreamKind::ClaimData), request, CALL_TIMEOUT).await
+            };
+            (node, response)
+        });
+        let (mut entries, mut failures) = (Entries::new(), Vec::new());
+        for (node, response) in join_all(asked).await {
+            match response {
+                Ok(found) => drop(entries.insert(node, found)),
+                Err(failure) => failures.push((node, failure)),
+            }
+        }
+        (entries, failures)
+    }
+
+    async fn kept_data(&self) -> (Vec<KeptData>, Vec<String>) {
+        let members = match self.ask(|node, _| Members::of(node)).await {
+            Ok(members) => members,
+            Err(stopped) => return (Vec::new(), vec![stopped.to_string()]),
+        };
+        let (entries, failures) = self.ask_trashes(members.alive.clone(), &Request::List).await;
+        let away = members.away.iter().map(|node| (*node, "it cannot be reached".to_owned()));
+        let silent = away.chain(failures.into_iter().map(|(node, failure)| (node, failure.to_string())));
+        let warnings =
+            silent.map(|(node, why)| format!("the data of claims on {} is left out: {why}", members.name(&node)));
+        (summarize(&entries, |node| members.name(node)), warnings.collect())
+    }
+
+    /// Looks for the data that the claim `new` is to get. Without `new` nothing is moved.
+    async fn find_data(
+        &self,
+        former: &Former,
+        new: Option<&ObjectKey>,
+        accept_stale: bool,
+    ) -> Result<Found, DataError> {
+        if !former.had_volume() {
+            return Ok(Found::Nothing);
+        }
+        let (known, named) = (former.clone(), new.cloned());
+        let looked = self.ask(move |node, _| {
+            let heir = named.or_else(|| node.namesake_of(&known.key));
+            (known.rebinding(node.store(), heir.as_ref()), heir, Members::of(node))
+        });
+        let (rebinding, heir, members) = looked.await.map_err(stopped)?;
+        let explain = |obstacle: Obstacle| error(&former.key, &obstacle.explain(|node| members.name(node)));
+        if let Some(rebinding) = rebinding.map_err(explain)? {
+            return Ok(Found::Volume(rebinding));
+        }
+        let claims = std::iter::once(&former.key).chain(former.revived.as_ref().map(|revived| &revived.from));
+        let claims: Vec<ObjectKey> = claims.cloned().collect();
+        let request = if new.is_some() { Request::Prepare(claims) } else { Request::Find(claims) };
+        let mut nodes = members.alive.clone();
+        nodes.retain(|node| former.node.is_none_or(|home| home == *node));
+        let (entries, failures) = self.ask_trashes(nodes, &request).await;
+        let choice = former.choose(&entries, heir.as_ref(), accept_stale).map_err(|obstacle| {
+            let reasons = failures.iter().map(|(node, failure)| format!(" ({}: {failure})", members.name(node)));
+            DataError(explain(obstacle).0 + reasons.collect::<String>().as_str())
+        });
+        let Some(choice) = choice? else { return Ok(Found::Nothing) };
+        if !members.is_upgraded {
+            return Err(error(&former.key, "can come back once all nodes are upgraded; skein status names them"));
+        }
+        // The other side of a partition could bring back another copy.
+        if former.copies.is_some() && !members.is_quorate {
+            return Err(error(&former.key, "needs a majority of the voters; undo again when that can be reached"));
+        }
+        let awaited = choice.awaited.iter().map(|node| members.name(node)).collect();
+        Ok(Found::Trash(choice, awaited))
+    }
+
+    async fn revive_data(&self, former: Former, new: ObjectKey, accept_stale: bool) -> Result<Vec<Edit>, DataError> {
+        let until = Instant::now() + IN_USE_TIMEOUT;
+        loop {
+            let found = Box::pin(self.find_data(&former, Some(&new), accept_stale)).await?;
+            match found {
+                Found::Nothing => return Ok(Vec::new()),
+                Found::Volume(Rebinding { volume: None, edits }) => return Ok(edits),
+                Found::Volume(Rebinding { volume: Some(volume), edits }) => {
+                    return self.bind_volume(volume, &new).await.map(|()| edits);
+                }
+                Found::Trash(choice, awaited) if awaited.is_empty() => return Ok(former.edits(&choice.source)),
+                Found::Trash(_, awaited) if Instant::now() >= until => {
+                    let nodes = awaited.join(" and ");
+                    let what =
+                        format!("is still in use on {nodes}; undo again once the pods that name it have stopped");
+                    return Err(error(&former.key, &what));
+                }
+                Found::Trash(..) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn bind_volume(&self, volume: ObjectKey, claim: &ObjectKey) -> Result<(), DataError> {
+        let name = volume.name().to_owned();
+        let request = WriteRequest {
+            op: WriteOp::Edit { key: volume, edits: vec![PersistentVolume::bind(claim)], if_heads: None },
+            durability: Durability::One,
+            user: "system:node".to_owned(),
+            manager: "agent".to_owned(),
+            operation: Operation::Update,
+            request_id: format!("rebind-{}-{}", claim.uid(&self.cluster), now_ms()),
+        };
+        let written = self.write(request).await.map_err(stopped)?;
+        let failed = |why| error(claim, &format!("is in the PersistentVolume {name}, which cannot be bound: {why}"));
+        written.map(drop).map_err(failed)
+    }
+}
+
+/// One item for each claim whose data is kept and has not come back.
+fn summarize(entries: &Entries, name: impl Fn(&NodeId) -> String) -> Vec<KeptData> {
+    let mut kept: BTreeMap<&ObjectKey, KeptData> = BTreeMap::new();
+    for (node, all) in entries {
+        for entry in all.iter().filter(|entry| entry.has_data()) {
+            let new = || KeptData { claim: entry.claim.clone(), machines: Vec::new(), bytes: 0, until_ms: u64::MAX };
+            let data = kept.entry(&entry.claim).or_insert_with(new);
+            data.machines.push(name(node));
+            data.machines.sort_unstable();
+            data.bytes = data.bytes.max(entry.bytes.unwrap_or(0));
+            data.until_ms = data.until_ms.min(entry.until_ms());
+        }
+    }
+    for entry in entries.values().flatten().filter(|entry| matches!(entry.stage, Stage::Returned(_))) {
+        kept.remove(&entry.claim);
+    }
+    kept.into_values().collect()
+}
+
+impl ClaimData for Daemon {
+    fn kept(&self) -> BoxFuture<'_, (Vec<KeptData>, Vec<String>)> {
+        self.kept_data().boxed()
+    }
+
+    fn check(&self, claim: DeletedClaim, accept_stale: bool) -> BoxFuture<'_, Result<bool, DataError>> {
+        async move {
+            let former = Former::of(claim.key, &claim.leaves);
+            let found = self.find_data(&former, None, accept_stale).await?;
+            Ok(!matches!(found, Found::Nothing))
+        }
+        .boxed()
+    }
+
+    fn revive(
+        &self,
+        claim: DeletedClaim,
+        new: ObjectKey,
+        accept_stale: bool,
+    ) -> BoxFuture<'_, Result<Vec<Edit>, DataError>> {
+        self.revive_data(Former::of(claim.key, &claim.leaves), new, accept_stale).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_crdt_state::Kind;
+    use skein_model::objects::volume_claim::trash::KEEP_MS;
+
+    use super::*;
+
+    #[test]
+    fn the_copies_of_a_claim_are_one_item_until_one_of_them_has_come_back() {
+        let key = |name: &str| ObjectKey::root(&Kind::new("PersistentVolumeClaim"), name, 1);
+        let entry =
+            |name, stage, number| Entry { stage, bytes: Some(number), ..Entry::in_place(key(name), number, None) };
+        let entries = Entries::from([
+            (NodeId([1; 32]), vec![entry("kept", Stage::InPlace, 7), entry("back", Stage::Returned(key("new")), 1)]),
+            (NodeId([2; 32]), vec![entry("kept", Stage::Kept, 5), entry("back", Stage::Kept, 1)]),
+            (NodeId([3; 32]), vec![entry("kept", Stage::Dropped, 1)]),
+        ]);
+        let machines = vec!["h1".to_owned(), "h2".to_owned()];
+        let expected = KeptData { claim: key("kept"), machines, bytes: 7, until_ms: KEEP_MS + 5 };
+        assert_eq!(summarize(&entries, |node| format!("h{}", node.0[0])), [expected]);
+    }
+}

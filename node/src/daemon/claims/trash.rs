@@ -1,0 +1,249 @@
+//! This node's trash of claims' data: what goes in, what comes out for a new claim, and what is dropped. The rules are in
+//! `skein_model::objects::volume_claim::trash`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skein_api::backend::PeerStream;
+use skein_api::shell::now_ms;
+use skein_core::node::Node;
+use skein_crdt_state::ObjectKey;
+use skein_gossip::Now;
+use skein_model::objects::volume_claim::trash::{self, Entry, MAX_DISK_PERCENT, MAX_ENTRIES, Retention, Stage};
+use skein_model::objects::volume_claim::{self, VOLUMES_FOLDER};
+use skein_runtime::volumes::{markers, size};
+use skein_volumes::COPIES_FOLDER;
+use tracing::{info, warn};
+
+use self::store::Trash;
+use super::Warnings;
+use crate::core_handle::CoreHandle;
+use crate::daemon::backend::Daemon;
+use crate::daemon::peer_calls::{self, CallError, blocking};
+
+mod store;
+
+/// How often the trash is checked against its bounds.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What a node is asked. It responds with a list of [`Entry`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// All that it has, with sizes.
+    List,
+    /// What it has of these claims.
+    Find(Vec<ObjectKey>),
+    /// The same, once it has moved their data to the trash if it may. A claim that wants that data is about to be created.
+    Prepare(Vec<ObjectKey>),
+}
+
+fn retention(node: &Node) -> Retention {
+    let policy = node.trash_policy();
+    Retention { is_on: policy.days > 0, emptied_ms: policy.emptied_ms }
+}
+
+fn title(claim: &ObjectKey) -> String {
+    format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name())
+}
+
+/// Reports that data was dropped before its time. For threads that may block.
+fn report_dropped(core: &CoreHandle, claim: &ObjectKey, why: &str) {
+    let message = format!("the data of the deleted claim {} is dropped from the trash: {why}", title(claim));
+    warn!("{message}");
+    let reported = core.query(move |node, now| node.report_trash(now, "TrashDropped", message));
+    // It fails only while the daemon stops.
+    let _ = tokio::runtime::Handle::current().block_on(reported);
+}
+
+/// Moves a folder or a copy to the trash beside it. For threads that may block.
+pub(in crate::daemon) fn put(core: &CoreHandle, id: &str, entry: &Entry, source: &Path) -> io::Result<()> {
+    let parent = source.parent().ok_or(io::ErrorKind::NotFound)?;
+    match Trash::within(parent).put(id, entry, source) {
+        // Deleting a claim must stay a way to make room.
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            std::fs::remove_dir_all(source)?;
+            report_dropped(core, &entry.claim, "its disk is full");
+            Ok(())
+        }
+        outcome => outcome.inspect(|()| info!(claim = %entry.claim, "the data of a deleted claim is in the trash")),
+    }
+}
+
+/// Removes what is over its time, and makes room on the disk. An entry that cannot be deleted does not hold up the others.
+fn sweep(core: &CoreHandle, trash: &Trash, retention: Retention) -> io::Result<()> {
+    let mut outcomes = vec![trash.tidy()];
+    let sorted = trash::sweep(trash.entries()?, retention, now_ms());
+    outcomes.extend(sorted.expired.iter().map(|(id, _)| trash.remove(id).map(drop)));
+    let report = |entry: &Entry, why: &str, had_data: bool| {
+        if had_data {
+            report_dropped(core, &entry.claim, why);
+        }
+    };
+    for (id, entry) in &sorted.surplus {
+        let why = format!("that has more than {MAX_ENTRIES} entries");
+        outcomes.push(trash.remove(id).map(|had_data| report(entry, &why, had_data)));
+    }
+    for (id, entry) in &sorted.kept {
+        if !trash.is_too_full()? {
+            break;
+        }
+        let why = format!("its disk is more than {MAX_DISK_PERCENT} % full");
+        outcomes.push(trash.drop_data(id).map(|had_data| report(entry, &why, had_data)));
+    }
+    outcomes.extend(sorted.kept.iter().filter(|(_, entry)| entry.bytes.is_none()).map(|(id, _)| trash.measure(id)));
+    outcomes.into_iter().collect()
+}
+
+/// The data that is not in the trash yet, of deleted claims and of those in `asked`, with its path from the data directory.
+fn in_place(node: &Node, now: Now, folders: &BTreeSet<String>, asked: &[ObjectKey]) -> Vec<(Entry, String)> {
+    let cluster = node.store().cluster();
+    let of_folder = |name: &String| {
+        let path = format!("{VOLUMES_FOLDER}/{name}");
+        // This node may not have heard of the deletion yet.
+        let is_its = |claim: &&ObjectKey| !node.store().is_over(claim) && volume_claim::folder(claim, &cluster) == path;
+        let claim = node.deleted_claim_of(name).or_else(|| asked.iter().find(is_its).cloned())?;
+        let deleted_ms = node.claim_deleted_ms(now, &claim);
+        Some((Entry::in_place(claim, deleted_ms, None), path))
+    };
+    let of_copy = |entry: Entry| {
+        let path = format!("{COPIES_FOLDER}/{}", entry.claim.uid(&cluster));
+        (entry, path)
+    };
+    folders.iter().filter_map(of_folder).chain(node.copies_in_place(now, asked).into_iter().map(of_copy)).collect()
+}
+
+impl Daemon {
+    /// The trash of folders, and that of copies.
+    fn trashes(&self) -> [Trash; 2] {
+        [VOLUMES_FOLDER, COPIES_FOLDER].map(|parent| Trash::within(&self.claims.data_dir.join(parent)))
+    }
+
+    /// The names of the claims' folders. Without a claim there is no such directory, and what cannot be listed stays.
+    pub(in crate::daemon) fn folder_names(&self) -> BTreeSet<String> {
+        let entries = std::fs::read_dir(self.claims.data_dir.join(VOLUMES_FOLDER)).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    }
+
+    /// Moves a folder to the trash, if the core allows that.
+    pub(in crate::daemon) async fn trash_folder(&self, name: String) -> Result<(), CallError> {
+        let folder = name.clone();
+        let entry = self.ask(move |node, now| {
+            let claim = node.deleted_claim_of(&folder).filter(|_| node.may_remove_volume(&folder))?;
+            let deleted_ms = node.claim_deleted_ms(now, &claim);
+            Some(Entry::in_place(claim, deleted_ms, None))
+        });
+        let Some(entry) = entry.await? else { return Ok(()) };
+        let (core, data_dir) = (self.core.clone(), self.claims.data_dir.clone());
+        let id = entry.claim.uid(&self.cluster).to_string();
+        let moved = blocking(move || match put(&core, &id, &entry, &data_dir.join(VOLUMES_FOLDER).join(&name)) {
+            // If it is not found, another task was first.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => markers::forget(&data_dir, &name),
+        });
+        Ok(moved.await?)
+    }
+
+    /// Gives new claims the data that they name in this node's trash. Returns those for which there is nothing more to wait for.
+    pub(in crate::daemon) async fn return_data(&self, warnings: &mut Warnings) -> BTreeSet<ObjectKey> {
+        let mut settled = BTreeSet::new();
+        let Ok(heirs) = self.ask(|node, _| node.heirs()).await else { return settled };
+        for heir in heirs {
+            let [folders, copies] = self.trashes();
+            let (trash, path) = if heir.is_copied {
+                (copies, format!("{COPIES_FOLDER}/{}", heir.claim.uid(&self.cluster)))
+            } else {
+                (folders, volume_claim::folder(&heir.claim, &self.cluster))
+            };
+            let (target, id) = (self.claims.data_dir.join(path), heir.from.uid(&self.cluster).to_string());
+            let (claim, is_copied) = (heir.claim.clone(), heir.is_copied);
+            let taken = blocking(move || {
+                let prepare = |data: &Path| match is_copied {
+                    true => skein_volumes::make_first_copy(data, &claim.to_string()),
+                    false => Ok(()),
+                };
+                Ok(trash.take(&id, &claim, &target, prepare)? || target.try_exists()?)
+            });
+            let taken = taken.await;
+            settled.extend(taken.is_ok().then(|| heir.claim.clone()));
+            let why = match taken {
+                Ok(true) => continue,
+                Ok(false) => "that no longer has it; delete the claim, and apply or restore it".to_owned(),
+                Err(error) => format!("{error}; it is tried again"),
+            };
+            let message = format!("the claim {} cannot get its data from the trash: {why}", title(&heir.claim));
+            if warnings.warn_once(&message) {
+                // It fails only while the daemon stops.
+                let _ = self.ask(move |node, now| node.report_trash(now, "TrashNotReturned", message)).await;
+            }
+        }
+        settled
+    }
+
+    /// Keeps the trash within its bounds until the node stops.
+    pub(super) async fn sweep_trash(&self) {
+        let mut warnings = Warnings::default();
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            // Data that a claim waits for must not be dropped.
+            self.return_data(&mut warnings).await;
+            let Ok(retention) = self.ask(|node, _| retention(node)).await else { return };
+            let (core, trashes) = (self.core.clone(), self.trashes());
+            let swept = blocking(move || {
+                let [folders, copies] = trashes.map(|trash| sweep(&core, &trash, retention));
+                folders.and(copies)
+            });
+            if let Err(error) = swept.await {
+                warnings.warn_once(&format!("the trash of claims' data cannot be cleared; it is tried again: {error}"));
+            }
+        }
+    }
+
+    /// Answers a peer's [`Request`].
+    pub(in crate::daemon) async fn serve_trash(&self, stream: PeerStream) {
+        peer_calls::serve(stream, |request: Request| self.answer_trash(request)).await;
+    }
+
+    pub(super) async fn answer_trash(&self, request: Request) -> Result<Vec<Entry>, CallError> {
+        let (asked, prepares) = match request {
+            Request::List => (Vec::new(), false),
+            Request::Find(claims) => (claims, false),
+            Request::Prepare(claims) => (claims, true),
+        };
+        let (folders, claims) = (self.folder_names(), asked.clone());
+        // Read before the trash, so that data which moves meanwhile is seen.
+        let found = self.ask(move |node, now| (in_place(node, now, &folders, &claims), retention(node)));
+        let (waiting, retention) = found.await?;
+        if prepares {
+            self.claims.expected.notify_one();
+            let wanted = waiting.iter().filter(|(entry, _)| entry.copy.is_none() && asked.contains(&entry.claim));
+            let names: Vec<String> = wanted.filter_map(|(_, path)| Some(path.split_once('/')?.1.to_owned())).collect();
+            for name in names {
+                self.trash_folder(name).await?;
+            }
+        }
+        let (trashes, cluster, data_dir) = (self.trashes(), self.cluster, self.claims.data_dir.clone());
+        let listed = blocking(move || {
+            let mut all: BTreeMap<ObjectKey, Entry> = BTreeMap::new();
+            for trash in &trashes {
+                // The others are of a cluster that this machine was in before.
+                let own =
+                    trash.entries()?.into_iter().filter(|(id, entry)| entry.claim.uid(&cluster).to_string() == *id);
+                all.extend(own.map(|(_, entry)| (entry.claim.clone(), entry)));
+            }
+            for (mut entry, path) in waiting {
+                let path = data_dir.join(path);
+                if all.get(&entry.claim).is_none_or(|known| known.stage == Stage::Dropped && path.exists()) {
+                    entry.bytes = asked.is_empty().then(|| size::of(&path));
+                    all.insert(entry.claim.clone(), entry);
+                }
+            }
+            let is_asked = |entry: &Entry| asked.is_empty() || asked.contains(&entry.claim);
+            Ok(all.into_values().filter(|entry| is_asked(entry) && !entry.is_expired(retention, now_ms())).collect())
+        });
+        let listed: io::Result<Vec<Entry>> = listed.await;
+        Ok(listed?)
+    }
+}
