@@ -231,7 +231,10 @@ impl Daemon {
                 // The others are of a cluster that this machine was in before.
                 let own =
                     trash.entries()?.into_iter().filter(|(id, entry)| entry.claim.uid(&cluster).to_string() == *id);
-                all.extend(own.map(|(_, entry)| (entry.claim.clone(), entry)));
+                for (id, mut entry) in own {
+                    entry.bytes = entry.bytes.or_else(|| asked.is_empty().then(|| trash.size(&id)));
+                    all.insert(entry.claim.clone(), entry);
+                }
             }
             for (mut entry, path) in waiting {
                 let path = data_dir.join(path);

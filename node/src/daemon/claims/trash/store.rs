@@ -88,13 +88,18 @@ impl Trash {
         Ok(entries)
     }
 
-    /// Notes in an entry how much room its data takes.
+    /// The room that an entry's data takes, in bytes.
+    pub(super) fn size(&self, id: &str) -> u64 {
+        size::of(&self.dir.join(id).join(DATA))
+    }
+
+    /// Notes that in the entry.
     ///
     /// # Errors
     /// When the disk fails.
     pub(super) fn measure(&self, id: &str) -> io::Result<()> {
         let dir = self.dir.join(id);
-        let bytes = Some(size::of(&dir.join(DATA)));
+        let bytes = Some(self.size(id));
         let _turn = turn();
         read(&dir)?.filter(Entry::has_data).map_or(Ok(()), |entry| write(&dir, &Entry { bytes, ..entry }))
     }
