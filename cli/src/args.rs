@@ -135,6 +135,8 @@ pub(crate) enum Verb {
     },
     /// List nodes: alive, down, asleep, refused (violated the protocol), left, removed, or unvouched (admitted only by a removed node)
     Peers(look::Source),
+    /// Wait until every member's disk has all that this node has, or name who lacks how much
+    Sync(look::SyncFlags),
     /// Show the current leader
     Leader(look::Source),
     /// Show objects as a table, and with --watch keep it up to date

@@ -36,6 +36,7 @@ mod restore;
 mod seal;
 mod service;
 pub(crate) mod status;
+mod sync;
 mod top;
 mod undo;
 mod volume;
@@ -121,6 +122,7 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Kubeconfig(flags) => run_single_threaded(cluster::kubeconfig(client()?, flags)),
         Verb::Revoke { user } => run_single_threaded(cluster::revoke(client()?, &user)),
         Verb::Peers(source) => run_single_threaded(cluster::peers(of(&source)?)),
+        Verb::Sync(flags) => run_single_threaded(sync::sync(of(&flags.source)?, flags)),
         Verb::Leader(source) => run_single_threaded(cluster::leader(of(&source)?)),
         Verb::Why(flags) => run_single_threaded(cluster::why(of(&flags.source)?, flags)),
         Verb::Get(flags) => run_single_threaded(get::get(of(&flags.source)?, flags)),

@@ -41,6 +41,7 @@ mod drill;
 mod enter;
 mod events;
 mod folders;
+mod graphs;
 mod group_commit;
 pub mod identity;
 mod images;
@@ -54,8 +55,10 @@ mod notify;
 mod open_files;
 mod outbound;
 mod own_requests;
+mod peer_calls;
 mod public;
 mod stopping;
+mod sync;
 #[cfg(test)]
 mod tests;
 pub mod token;

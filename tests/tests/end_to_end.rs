@@ -57,6 +57,7 @@ mod story_page;
 mod stranger;
 mod tutorial;
 mod two_versions;
+mod undo;
 mod workloads;
 
 /// A file that nobody names here would not run.

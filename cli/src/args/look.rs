@@ -54,6 +54,20 @@ pub(crate) struct StatusFlags {
     pub(crate) source: Source,
 }
 
+/// Flags of `sync`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exits with 0 once all have everything, and with 1 otherwise.")]
+pub(crate) struct SyncFlags {
+    /// How long to wait
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = units::duration)]
+    pub(crate) timeout: Duration,
+    /// Print it for programs
+    #[arg(short, long, value_parser = ["json"])]
+    pub(crate) output: Option<String>,
+    #[command(flatten)]
+    pub(crate) source: Source,
+}
+
 /// Flags of `ui`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UiFlags {

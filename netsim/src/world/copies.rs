@@ -73,7 +73,7 @@ impl World {
         match order {
             Order::Keep => {}
             Order::Receive => drop(copies.received.insert(volume.clone())),
-            Order::Delete | Order::SetAside => drop(copies.disk.remove(volume)),
+            Order::Delete | Order::SetAside | Order::Trash(_) => drop(copies.disk.remove(volume)),
             Order::Create { from, .. } => {
                 let writes = from.and_then(|from| copies.disk.get(&from)).map(|from| from.writes.clone());
                 let (state, origin) = (CopyState::Complete, self.chance.volumes.random());

@@ -108,12 +108,12 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let both = matches!(verb, "tokens" | "invitations") && call.method == Method::GET;
     let made = matches!(verb, "tokens" | "invitations") && !both;
     let expected = if posted || made { Method::POST } else { Method::GET };
-    let known = private || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "status" | "devices" | "drill");
-    if !known {
+    // These are filtered by their caller's rights.
+    let is_open = matches!(verb, "status" | "drill" | "sync" | "graphs");
+    if !(private || is_open || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "devices")) {
         return Err(Status::no_such_resource());
     }
-    // These are filtered by their caller's rights.
-    if !matches!(verb, "status" | "drill") && !(verb == "why" && may_get_explained(shell, call).await?) {
+    if !is_open && !(verb == "why" && may_get_explained(shell, call).await?) {
         access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
     }
     if call.method != expected {
@@ -161,6 +161,8 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
         "devices" => devices(shell).await,
         "why" => why(shell, call).await,
         "status" => overview::serve(shell, call).await,
+        "sync" => crate::sync::serve(shell, call).await,
+        "graphs" => crate::usage::graphs::serve(shell, call).await,
         "state-hash" => Ok(json_answer(StatusCode::OK, &json!({"hash": shell.backend.state_hash().await?}))),
         _ => Err(Status::no_such_resource()),
     }

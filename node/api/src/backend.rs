@@ -30,6 +30,7 @@ use tokio::sync::broadcast;
 use crate::invitation::InvitationStatus;
 use crate::metrics::Metrics;
 use crate::shell::Shell;
+use crate::usage::graphs;
 pub use skein_runtime::meter::{ContainerUsage, NodeUsage, Used};
 
 /// The daemon is stopping and answers no more.
@@ -362,6 +363,21 @@ pub trait Backend: LogSource + UsageSource {
     /// The node's registry, if it has one.
     fn images(&self) -> Option<Arc<skein_images::Images>> {
         None
+    }
+
+    /// The data of deleted claims, if this node can find it.
+    fn claim_data(&self) -> Option<Arc<dyn crate::claim_data::ClaimData>> {
+        None
+    }
+
+    /// How far each member is with what this node has now. Returns once all their disks have it, or after `limit`.
+    fn sync(&self, _limit: Duration) -> BoxFuture<'_, Result<Vec<crate::sync::MemberSync>, AdminError>> {
+        Box::pin(std::future::ready(Err(AdminError("this node cannot ask its peers".to_owned()))))
+    }
+
+    /// A day's graphs, from the node that keeps them.
+    fn graphs(&self, _subject: graphs::Subject) -> BoxFuture<'_, Result<graphs::Graphs, AdminError>> {
+        Box::pin(std::future::ready(Err(AdminError("this node keeps no graphs".to_owned()))))
     }
 
     /// Whether this node can have a pod network, so that a cluster that has none yet is about to get one.

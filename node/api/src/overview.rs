@@ -119,9 +119,9 @@ fn about(resource: &Resource, namespace: &str, name: &str) -> About {
 /// 403 for other users.
 pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let (backend, user) = (&*shell.backend, &call.caller.user);
+    permit(shell, user).await?;
     let known = shell.known.now(backend).await?;
     let mut rights = Rights { policy: &known.policy, user, known: BTreeMap::new() };
-    permit(shell, &mut rights).await?;
     let is_whole = Query::parse(call.uri.query())?.get("only") != Some("machines");
     let mut overview = backend.overview().await?;
     let mut facts = Facts {
@@ -184,23 +184,25 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
 pub(super) async fn forecasts(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let known = shell.known.now(&*shell.backend).await?;
     let mut rights = Rights { policy: &known.policy, user: &call.caller.user, known: BTreeMap::new() };
-    permit(shell, &mut rights).await?;
+    permit(shell, &call.caller.user).await?;
     let items = rights.see_stops(shell.backend.forecasts(false).await?);
     Ok(json_answer(StatusCode::OK, &serde_json::json!({ "items": items })))
 }
 
-/// Refuses whoever may list pods in no namespace.
-async fn permit(shell: &Arc<Shell>, rights: &mut Rights<'_>) -> Result<(), Status> {
-    if rights.may_list(&PODS, "") {
-        return Ok(());
-    }
-    let namespaces = shell.backend.list(NAMESPACES.kind(), None).await?;
-    let is_allowed = namespaces
-        .iter()
-        .filter_map(|one| one.value["metadata"]["name"].as_str())
-        .any(|name| rights.may_list(&PODS, name));
-    if !is_allowed {
-        access::permit(shell, rights.user, &access::on(&PODS, "list", "", "", None)).await?;
+/// Refuses a user who may list pods in no namespace.
+pub(super) async fn permit(shell: &Shell, user: &User) -> Result<(), Status> {
+    let backend = &*shell.backend;
+    let known = shell.known.now(backend).await?;
+    let mut rights = Rights { policy: &known.policy, user, known: BTreeMap::new() };
+    if !rights.may_list(&PODS, "") {
+        let namespaces = backend.list(NAMESPACES.kind(), None).await?;
+        if !namespaces
+            .iter()
+            .filter_map(|one| one.value["metadata"]["name"].as_str())
+            .any(|name| rights.may_list(&PODS, name))
+        {
+            access::permit(shell, user, &access::on(&PODS, "list", "", "", None)).await?;
+        }
     }
     Ok(())
 }

@@ -50,6 +50,12 @@ kinds! {
     Trash: "deleted-objects", 3;
     /// Brings a restored folder to the node that is to keep it.
     Restore: "restore-volume ", 3;
+    /// Asks a peer for the data of deleted claims.
+    ClaimData: "claim-data", 3;
+    /// Asks a peer whether its disk has what this node has.
+    Sync: "confirm-state", 3;
+    /// Asks a peer for a day's graphs.
+    Graphs: "usage-graphs", 3;
     /// Carries the pod network's sealed packets to a far peer that no UDP reaches.
     Tunnel: "tunnel-packets", 3;
     /// Asks a peer about images, or for a layer.

@@ -61,6 +61,7 @@ mod shutdown;
 mod sites;
 mod spread;
 mod start;
+mod sync;
 mod token;
 mod trash;
 mod twin;
@@ -71,6 +72,7 @@ mod writes;
 
 pub use admission::check_name;
 pub use config::NodeConfig;
+pub use copies::Heir;
 pub use credentials::{MAX_CREDENTIALS_BYTES, MAX_INTRODUCTION, MAX_REMOVALS_BYTES, credentials, removals};
 pub use durability::MAX_PENDING_WRITES;
 pub(crate) use frame::Frame;
@@ -79,6 +81,7 @@ pub use interface::{Effect, Input, Lane, MAX_CONTROL_BYTES};
 pub use meta::{founding_record, founding_row, is_format_2_row, is_founding_row, read_vote};
 pub use pods::OwnFolder;
 pub use start::StartError;
+pub use sync::{Differences, DiskMark};
 pub use token::{KnownToken, TOKEN_KIND, TokenSpec};
 pub(crate) use wait::Wait;
 

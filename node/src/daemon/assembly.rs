@@ -233,7 +233,10 @@ fn start_services(
     let (backup_jobs, jobs) = mpsc::channel(backups::MAX_JOBS);
     let images = images::open(&config.data_dir, cluster, handle, runtime, opened);
     tasks.spawn(images.clone().run());
-    let daemon = Arc::new(Daemon {
+    let daemon = Arc::new_cyclic(|this| Daemon {
+        this: this.clone(),
+        claims: claims::Claims::new(&config.data_dir),
+        graphs: super::graphs::Recorder::default(),
         images: images.clone(),
         core: handle.clone(),
         net: net.clone(),
@@ -271,16 +274,16 @@ fn start_services(
     tasks.spawn(backups.clone().run(jobs, config.restore.take()));
     let logs = Arc::new(LogServer::new(daemon.clone()));
     let bridge = network::Bridge::start(&mut tasks, handle, net, &running.network_plan);
-    let (usage, key_manager) = (daemon.clone(), key_manager.clone());
     let streams =
-        Streams { logs, sessions, usage, key_manager, backups, bridge, images, drills: daemon.drills.clone() };
+        Streams { logs, sessions, daemon: daemon.clone(), key_manager: key_manager.clone(), backups, bridge, images };
     tasks.spawn(forward(events, handle.clone(), admission, streams, book.clone()));
     let proxy = ingress::Proxy { daemon: daemon.clone(), api: opened.clone(), report: running.proxy_report.clone() };
     tasks.spawn(proxy.run(running.network_plan.clone()));
     tasks.spawn(lan_names::run(handle.clone(), book.clone(), daemon.proxy.clone()));
     tasks.spawn(remember(config.data_dir.clone(), handle.clone(), book.clone()));
     tasks.spawn(follow_addresses(addresses.clone(), handle.clone()));
-    tasks.spawn(claims::run(config.data_dir.clone(), handle.clone()));
+    tasks.spawn(claims::run(daemon.clone()));
+    tasks.spawn(super::graphs::run(daemon.clone()));
     tasks.spawn(devices::run(config.devices.clone(), handle.clone()));
     if let Some(host) = running.volumes.clone() {
         tasks.spawn(copies::Copies::new(host, cluster, handle.clone()).run(running.copy_orders.clone()));

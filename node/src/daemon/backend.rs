@@ -18,6 +18,7 @@ use skein_api::metrics::Metrics;
 use skein_api::shell::Shell;
 use skein_api::stream_kind::{Requested, StreamKind};
 use skein_api::streams::node_side::SessionServer;
+use skein_api::usage::graphs::{Graphs, Subject};
 use skein_core::node::Node;
 use skein_crdt_state::{ClusterId, Edit, Kind, ObjectKey};
 use skein_gossip::{NodeId, Now};
@@ -60,6 +61,9 @@ const SESSION_PIPE_BYTES: usize = 16 << 10;
 
 /// The daemon, as the API sees it.
 pub(crate) struct Daemon {
+    pub(crate) this: std::sync::Weak<Daemon>,
+    pub(crate) claims: super::claims::Claims,
+    pub(crate) graphs: super::graphs::Recorder,
     pub(crate) core: CoreHandle,
     pub(crate) net: NetHandle,
     pub(crate) runtime: RuntimeHandle,
@@ -289,6 +293,18 @@ impl Backend for Daemon {
 
     fn images(&self) -> Option<Arc<skein_images::Images>> {
         Some(self.images.clone())
+    }
+
+    fn claim_data(&self) -> Option<Arc<dyn skein_api::claim_data::ClaimData>> {
+        Some(self.this.upgrade()?)
+    }
+
+    fn sync(&self, limit: Duration) -> BoxFuture<'_, Result<Vec<skein_api::sync::MemberSync>, AdminError>> {
+        async move { self.sync_members(limit).await.map_err(stopped) }.boxed()
+    }
+
+    fn graphs(&self, subject: Subject) -> BoxFuture<'_, Result<Graphs, AdminError>> {
+        async move { self.graphs_of(subject).await.map_err(|error| AdminError(error.to_string())) }.boxed()
     }
 
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {

@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use skein_api::backend::UsageSource;
 use skein_api::remote_logs::LogServer;
 use skein_api::stream_kind::{self, StreamKind};
 use skein_api::streams::node_side::SessionServer;
@@ -30,24 +29,26 @@ use crate::core_handle::CoreHandle;
 pub(super) struct Streams {
     pub(super) logs: Arc<LogServer>,
     pub(super) sessions: Arc<SessionServer>,
-    pub(super) usage: Arc<dyn UsageSource>,
+    pub(super) daemon: Arc<super::backend::Daemon>,
     pub(super) key_manager: Arc<KeyManager>,
     pub(super) backups: Arc<Backups>,
     pub(super) bridge: Arc<Bridge>,
     pub(super) images: Arc<skein_images::Images>,
-    pub(super) drills: Arc<super::drill::Drills>,
 }
 
 impl Streams {
-    fn serve(self, core: CoreHandle, peer: NodeId, stream: skein_net::Stream, header: Bytes) {
+    fn serve(self, peer: NodeId, stream: skein_net::Stream, header: Bytes) {
         tokio::spawn(async move {
             let stream = Box::pin(stream);
             match StreamKind::of(&header) {
                 Some(StreamKind::Log) => drop(self.logs.serve(stream, &header).await),
                 Some(StreamKind::Session) => self.sessions.serve(stream).await,
-                Some(StreamKind::Usage) => usage::peers::serve(&*self.usage, stream).await,
+                Some(StreamKind::Usage) => usage::peers::serve(&*self.daemon, stream).await,
+                Some(StreamKind::ClaimData) => Box::pin(self.daemon.serve_trash(stream)).await,
+                Some(StreamKind::Sync) => Box::pin(self.daemon.serve_sync(stream)).await,
+                Some(StreamKind::Graphs) => Box::pin(self.daemon.serve_graphs(stream)).await,
                 Some(StreamKind::Trash) => {
-                    if let Ok(entries) = core.query(|node, _| node.trash().entries().cloned().collect()).await {
+                    if let Ok(entries) = self.daemon.ask(|node, _| node.trash().entries().cloned().collect()).await {
                         skein_api::history::peers::serve(entries, stream).await;
                     }
                 }
@@ -56,7 +57,7 @@ impl Streams {
                 Some(StreamKind::Restore) => Box::pin(self.backups.receive_volume(&header, stream)).await,
                 Some(StreamKind::Tunnel) => self.bridge.serve(peer, stream).await,
                 Some(StreamKind::Images) => self.images.serve_peer(peer, stream).await,
-                Some(StreamKind::Drill) => self.drills.serve(peer, stream).await,
+                Some(StreamKind::Drill) => self.daemon.drills.serve(peer, stream).await,
                 Some(StreamKind::BackupJob) | None => {
                     warn!(%peer, "a peer requested a kind of stream that this node does not serve; it may have a newer skein");
                     stream_kind::refuse(stream).await;
@@ -93,7 +94,7 @@ pub(super) async fn forward(
             NetEvent::Unwelcome { peer } => Input::Unwelcome(peer),
             NetEvent::Frame { peer, bytes, .. } => Input::Frame { from: peer, bytes: Arc::from(&bytes[..]) },
             NetEvent::Stream { peer, header, stream } => {
-                streams.clone().serve(core.clone(), peer, stream, header);
+                streams.clone().serve(peer, stream, header);
                 continue;
             }
             NetEvent::Admission { peer, addr, request, reply } => {

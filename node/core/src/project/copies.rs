@@ -81,6 +81,7 @@ impl Facts {
         let Source::Volume(name) = &volume.source else {
             return match volume.source {
                 Source::Backup => (false, "Restoring", "waiting for its data from a backup".to_owned()),
+                Source::Trash => (false, "Restoring", "waiting for its data from the trash".to_owned()),
                 _ => (
                     false,
                     "WaitForFirstConsumer",

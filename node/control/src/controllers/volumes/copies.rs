@@ -175,6 +175,7 @@ impl<'v> Volumes<'v> {
     fn nodes_for_new(&self, volume: &Volume) -> Result<BTreeSet<NodeId>, String> {
         let (nodes, otherwise) = match &volume.source {
             Source::Backup => return Err("waits for its data from a backup".to_owned()),
+            Source::Trash => return Err("waits for its data from the trash".to_owned()),
             Source::Empty => (
                 self.first_hosts(volume)?,
                 "needs a node that can keep copies: one whose daemon is root and has /dev/fuse, loop devices and e2fsprogs".to_owned(),
