@@ -2,6 +2,7 @@
 //! would warn of the cluster's certificate.
 
 mod machines;
+mod phone;
 mod relay;
 mod sign_in;
 mod sockets;
@@ -49,10 +50,11 @@ pub(crate) async fn run(client: Client, flags: UiFlags) -> Result<(), Failure> {
         Failure::new(format!("the port cannot be used: {error}")).next("choose another with --port")
     })?;
     let port = listener.local_addr().map_err(Failure::new)?.port();
+    let invitation = Box::pin(phone::invitation(&remote, &status)).await;
     let relay = Arc::new(Relay::new(remote, port)?);
     relay.machines.learn(&status);
     let link = relay.sign_in.link();
-    print(&format!("{link}\nThis link signs one browser in. The page works until Ctrl-C.\n"))?;
+    print(&format!("{link}\nThis link signs one browser in. The page works until Ctrl-C.\n{invitation}"))?;
     if std::env::var_os("SSH_CONNECTION").is_some() {
         print(&format!(
             "To open it on your own computer, run there: ssh -L {port}:127.0.0.1:{port} {}\n",

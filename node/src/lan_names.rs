@@ -2,6 +2,7 @@
 //! `http://NAME.local`. This module assigns the names and picks those that this node announces; it sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use skein_core::node::Node;
 use skein_crdt_state::{Hlc, Kind};
@@ -13,11 +14,14 @@ use skein_model::network::plan::Reach;
 use skein_model::network::service::{SERVICE_KIND, ServiceSpec};
 use skein_model::objects::NODE_KIND;
 use skein_model::rendered::{ApiRef, Rendered};
+use skein_web::phone::{LAN_NAME, OFFERS};
 
 /// The most names that one node announces. Those beyond, the youngest, are not found.
 pub const MAX_ANNOUNCED: usize = 64;
 
-/// A Service or an Ingress: its stored kind and its name.
+const CONFIG_MAP_KIND: &str = "ConfigMap";
+
+/// A Service, an Ingress or the page's ConfigMap: its stored kind and its name.
 pub type Owner = (&'static str, NameIn);
 
 /// A request for a name.
@@ -64,6 +68,16 @@ pub fn of(node: &Node, has_proxy: bool) -> Names {
         }));
     }
     decide(asking, &nodes.collect())
+}
+
+/// Adds the web page's name, once somebody has asked for a phone's code and if a phone can reach this node's API. A Service or an
+/// Ingress may have the name too: it leads to the same nodes, at another port.
+pub fn add_page(node: &Node, names: &mut Names) {
+    let offers = ApiRef { kind: Kind::new(CONFIG_MAP_KIND), namespace: OFFERS.0.into(), name: OFFERS.1.into() };
+    let is_open = node.status().api_address.parse::<SocketAddr>().is_ok_and(|api| !api.ip().is_loopback());
+    if is_open && node.projection().get(&offers).is_some() {
+        names.announced.entry(LAN_NAME.to_owned()).or_insert((CONFIG_MAP_KIND, (offers.namespace, offers.name)));
+    }
 }
 
 fn asking_one(node: &Node, object: &ApiRef, shown: &Rendered) -> Option<NameRequest> {

@@ -59,7 +59,7 @@ impl Machine {
         Arc::new(Machine { remote, sender: tokio::sync::Mutex::default() })
     }
 
-    /// Sends a request. Of the browser's headers only those on content pass, so a page can neither impersonate nor leak its key.
+    /// Sends a request. Of the browser's headers only those on content and the operation's name pass, so a page can neither impersonate nor leak its key.
     ///
     /// # Errors
     /// When the machine does not answer.
@@ -71,7 +71,7 @@ impl Machine {
     ) -> Result<Response<Incoming>, ClientError> {
         let unreachable = |source| ClientError::Unreachable { server: self.remote.server(), source };
         let mut request = self.remote.request().method(method).uri(format!("https://{}{path}", self.remote.server()));
-        for name in [header::ACCEPT, header::CONTENT_TYPE] {
+        for name in [header::ACCEPT, header::CONTENT_TYPE, header::HeaderName::from_static("kubectl-session")] {
             request = headers.get(&name).into_iter().fold(request, |request, value| request.header(&name, value));
         }
         let request = request.header(header::USER_AGENT, "skein-ui").body(Full::new(body));

@@ -1,5 +1,5 @@
-//! Announces the LAN names of Services and Ingresses by multicast DNS. Each node resolves them to its own addresses, so a name
-//! survives node failures. [`crate::lan_names`] selects the names.
+//! Announces the LAN names of Services, Ingresses and the web page by multicast DNS. Each node resolves them to its own
+//! addresses, so a name survives node failures. [`crate::lan_names`] selects the names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -38,8 +38,11 @@ pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>, proxy: 
     let mut complaint = String::new();
     loop {
         let has_proxy = proxy.borrow().has_http();
-        let looked =
-            announcer.core.query(move |node, _| (lan_names::of(node, has_proxy), node.leadership().mine, node.offer()));
+        let looked = announcer.core.query(move |node, _| {
+            let mut names = lan_names::of(node, has_proxy);
+            lan_names::add_page(node, &mut names);
+            (names, node.leadership().mine, node.offer())
+        });
         let Ok((mut names, leads, offer)) = looked.await else { return };
         if super::public::silences_mdns(offer) {
             names.announced.clear();

@@ -1,11 +1,13 @@
 // The changes that a user can make to workloads and pods, and who is offered which.
 
 import { request } from './api.js';
-import { ask, attempt } from './dialogs.js';
+import { ask, attempt, tell } from './dialogs.js';
+import { h } from './dom.js';
 import { may } from './facts.js';
+import { labelled } from './parts.js';
 import { pathOf, resourceOf, sub } from './resources.js';
 import { link } from './routes.js';
-import { count } from './words.js';
+import { count, listed } from './words.js';
 
 const SCALABLE = new Set(['Deployment', 'StatefulSet', 'ReplicaSet', 'ReplicationController']);
 const RESTARTABLE = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
@@ -19,6 +21,7 @@ export function patch(path, type, body, options) {
 export const mayPatch = about => may('patch', resourceOf(about), about.namespace);
 export const mayDelete = about => may('delete', resourceOf(about), about.namespace);
 export const mayRestart = about => RESTARTABLE.has(about.kind) && mayPatch(about);
+export const mayChangeImage = about => (RESTARTABLE.has(about.kind) || about.kind === 'CronJob') && mayPatch(about);
 export const mayScale = about =>
   SCALABLE.has(about.kind) && may('patch', sub(resourceOf(about), 'scale'), about.namespace);
 
@@ -38,6 +41,35 @@ export async function restart(about) {
   await attempt(onwarning => patch(pathOf(about), 'merge', body, { onwarning }), `${about.name} is restarting.`);
 }
 
+/** An image's name, and its tag without a digest. */
+const IMAGE = /^(.*?)(?::([^:/@]+))?(?:@.*)?$/;
+
+/** Asks for a new tag for each container of a pod template. */
+export async function changeImage(about, template) {
+  const fields = ['containers', 'initContainers'].flatMap(list =>
+    (template.spec[list] ?? []).map(({ name, image = '' }) => {
+      const [, repository, tag = 'latest'] = IMAGE.exec(image);
+      const rules = { required: true, pattern: '\\w[\\w.\\-]{0,127}', title: 'Letters, digits, _, . and -' };
+      const input = h('input', { value: tag, autocapitalize: 'off', spellcheck: 'false', ...rules });
+      return { list, name, repository, tag, input };
+    }),
+  );
+  const content = fields.map(({ name, repository, input }) => labelled(`Tag of ${repository} in ${name}`, input));
+  const lines = ['Its pods are replaced by ones that run the new image.'];
+  if (!(await ask({ title: `Change the image of ${about.name}`, lines, content, yes: 'Change' }))) return;
+  const [spec, images] = [{}, []];
+  for (const { list, name, repository, tag, input } of fields) {
+    if (input.value === tag) continue;
+    images.push(`${repository}:${input.value}`);
+    (spec[list] ??= []).push({ name, image: images.at(-1) });
+  }
+  if (!images.length) return tell('No tag was changed.');
+  const inner = { spec: { template: { spec } } };
+  const body = about.kind === 'CronJob' ? { spec: { jobTemplate: inner } } : inner;
+  const change = onwarning => patch(pathOf(about), 'strategic-merge', body, { onwarning });
+  await attempt(change, `${about.name} is changing to ${listed(images)}.`);
+}
+
 /** Gives a Deployment the pod template of an earlier revision. */
 export async function rollBack(about, { number, images, template }) {
   const lines = [`Its pods are replaced by ones that run ${images}, with that revision's settings.`];
@@ -52,7 +84,7 @@ export async function rollBack(about, { number, images, template }) {
 export function deleteWorkload({ about, pods }) {
   const lines = [
     pods.length > 0 && `This also deletes its ${count(pods.length, 'pod')}.`,
-    'It cannot be undone. Machines that are unreachable now delete it when they return.',
+    'History can undo it. Machines that are unreachable now delete it when they return.',
   ];
   return remove(about, lines, link('workloads'));
 }
@@ -62,6 +94,9 @@ export function deletePod(about, hasOwner, next) {
   const then = hasOwner ? 'Its workload starts another pod if it needs one.' : 'Nothing starts it again.';
   return remove(about, [`Its containers are stopped. ${then}`], next);
 }
+
+/** Deletes any object, and goes to the page `next`. */
+export const deleteObject = (about, next) => remove(about, ['What it owns or holds is deleted with it.'], next);
 
 async function remove(about, lines, next) {
   if (!(await ask({ title: `Delete ${about.name}?`, lines, yes: 'Delete', harmful: true }))) return;

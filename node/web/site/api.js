@@ -1,7 +1,7 @@
-// Talks to the cluster through the relay of `skein ui`, by request or by WebSocket.
+// Talks to the cluster: through the relay of `skein ui`, by request or by WebSocket, or on a phone to a machine itself.
 
 import { changed } from './drawing.js';
-import { session, signOut } from './session.js';
+import { isDirect, session, signOut } from './session.js';
 
 const REQUEST_TIMEOUT_MS = 20_000;
 /** The longest line of a stream, in characters; the rest of a longer one is dropped. */
@@ -9,6 +9,7 @@ const LINE_LIMIT = 4 << 20;
 /** The relay closes a socket with this code plus the HTTP status. */
 const CLOSE_CODE_BASE = 4000;
 const CLOSE_NORMAL = 1000;
+const NOT_FOUND = 404;
 const UNREACHABLE = 502;
 /** The status of a failure when the relay itself does not answer. */
 export const NO_RELAY = 0;
@@ -34,21 +35,25 @@ function failure(status, message) {
   return new Failure(status, message || `The answer was ${status}.`);
 }
 
+/** Names one action of the user. Writes with the same name are one operation in the history. */
+export const newOperation = () => crypto.randomUUID();
+
 /**
  * Sends a request and returns the JSON answer, or throws a `Failure` in the API's own words.
- * `onwarning` gets what the API warns of.
+ * `onwarning` gets what the API warns of. A write is an operation of its own, unless it is given an `operation`.
  */
 export async function request(path, options = {}) {
   const { method = 'GET', body, type = 'application/json', machine = session.machine, onwarning } = options;
   const headers = { authorization: `Bearer ${session.key}`, ...(body && { 'content-type': type }) };
-  const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+  if (method !== 'GET') headers['kubectl-session'] = options.operation ?? newOperation();
+  const signal = AbortSignal.timeout(options.timeoutMs ?? REQUEST_TIMEOUT_MS);
   const doubt = method === 'GET' ? '' : ' Check whether it was done before you try again.';
   let answer, text;
   try {
     answer = await fetch(at(machine, path), { method, headers, body: body && JSON.stringify(body), signal });
     text = await answer.text();
   } catch {
-    throw new Failure(NO_RELAY, `skein ui does not answer.${doubt}`);
+    throw new Failure(NO_RELAY, `${isDirect ? location.host : 'skein ui'} does not answer.${doubt}`);
   }
   if (answer.headers.has('skein-unreachable')) throw new Failure(UNREACHABLE, sentence(messageOf(text)) + doubt);
   if (!answer.ok) throw failure(answer.status, messageOf(text));
@@ -93,18 +98,37 @@ export function connect(path, protocol, signal) {
   return { socket, closed };
 }
 
-/** Calls `online` for each line of a long answer. A socket takes none of the browser's six HTTP connections. */
-export async function stream(path, online, signal) {
+/** A socket takes none of the browser's six HTTP/1.1 connections to the relay. */
+function bytesBySocket(path, onbytes, signal) {
   const { socket, closed } = connect(path, 'skein.stream', signal);
+  socket.onmessage = ({ data }) => onbytes(data);
+  return closed;
+}
+
+/** A machine speaks HTTP/2, which has room for all streams. */
+async function bytesByFetch(path, onbytes, signal) {
+  try {
+    const answer = await fetch(path, { headers: { authorization: `Bearer ${session.key}` }, signal });
+    if (!answer.ok) throw failure(answer.status, messageOf(await answer.text()));
+    const reader = answer.body.getReader();
+    for (let part = await reader.read(); !part.done; part = await reader.read()) onbytes(part.value);
+  } catch (error) {
+    if (error instanceof Failure) throw error;
+    if (!signal?.aborted) throw new Failure(NO_RELAY, 'The connection was lost.');
+  }
+}
+
+/** Calls `online` for each line of a long answer. */
+export async function stream(path, online, signal) {
   const decoder = new TextDecoder();
   let rest = '';
-  socket.onmessage = ({ data }) => {
+  const onbytes = data => {
     const lines = decoder.decode(data, { stream: true }).split('\n');
     lines[0] = rest + lines[0];
     rest = lines.pop().slice(0, LINE_LIMIT);
     for (const line of lines) online(line);
   };
-  await closed;
+  await (isDirect ? bytesByFetch : bytesBySocket)(path, onbytes, signal);
   if (rest && !signal?.aborted) online(rest);
 }
 
@@ -114,4 +138,11 @@ export async function read(path) {
   await stream(path, line => lines.push(line), AbortSignal.timeout(REQUEST_TIMEOUT_MS));
   if (!lines.length) throw new Failure(UNREACHABLE, 'There was no answer in time.');
   return JSON.parse(lines.join('\n'));
+}
+
+/** The same, but resolves to undefined for what does not exist. */
+export function readIfThere(path) {
+  return read(path).catch(error => {
+    if (error.status !== NOT_FOUND) throw error;
+  });
 }

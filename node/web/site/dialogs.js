@@ -36,37 +36,39 @@ export async function attempt(change, success) {
 
 /**
  * Asks one question. Resolves to `true`, or to the chosen number if `number` is given; to undefined if cancelled.
+ * `content` is shown below the lines, and its fields must be valid. Without `yes` there is nothing to agree to.
  * A `harmful` one begins with the focus on Cancel.
  */
-export function ask({ title, lines, yes, harmful = false, number }) {
+export function ask({ title, lines, yes, harmful = false, number, content }) {
   let answer;
   const accept = () => {
-    if (field && !field.reportValidity()) return;
+    if (![...dialog.querySelectorAll('input')].every(input => input.reportValidity())) return;
     answer = field ? field.valueAsNumber : true;
     dialog.close();
   };
-  const field = number !== undefined && numberField(number, accept);
-  const cancel = button('Cancel', () => dialog.close());
-  const confirm = button(yes, accept, harmful ? 'button.harmful' : 'button.main');
-  const body = h('div', {}, lines.filter(Boolean).map(line => h('p', {}, line)), field && stepper(field));
+  const field = number !== undefined && numberField(number);
+  const cancel = button(yes ? 'Cancel' : 'Close', () => dialog.close());
+  const confirm = yes && button(yes, accept, harmful ? 'button.harmful' : 'button.main');
+  const body = h('div', {}, lines.filter(Boolean).map(line => h('p', {}, line)), field && stepper(field), content);
   dialog.replaceChildren(h('h2', { id: 'ask-title' }, title), body, h('div.buttons', {}, cancel, confirm));
   dialog.showModal();
-  (field || (harmful ? cancel : confirm)).focus();
-  if (field) field.select();
+  const first = dialog.querySelector('input');
+  (first ?? (harmful || !yes ? cancel : confirm)).focus();
+  first?.select();
+  dialog.onkeydown = event => {
+    if (event.key !== 'Enter' || event.isComposing || !event.target.matches('input')) return;
+    // Otherwise the same key presses the button that gets the focus back.
+    event.preventDefault();
+    accept();
+  };
   return new Promise(resolve => {
     dialog.onclose = () => resolve(answer);
   });
 }
 
-function numberField(value, accept) {
-  const onkeydown = event => {
-    if (event.key !== 'Enter') return;
-    // Otherwise the same key presses the button that gets the focus back.
-    event.preventDefault();
-    accept();
-  };
+function numberField(value) {
   const range = { min: 0, max: Math.max(NUMBER_LIMIT, value), required: true };
-  return h('input', { type: 'number', inputmode: 'numeric', 'aria-label': 'How many', value, onkeydown, ...range });
+  return h('input', { type: 'number', inputmode: 'numeric', 'aria-label': 'How many', value, ...range });
 }
 
 function stepper(field) {

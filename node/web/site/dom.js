@@ -1,8 +1,8 @@
 // Makes and updates elements without ever parsing HTML, so that whatever the cluster's objects say stays text.
 
-const SVG_TAGS = new Set(['svg', 'use']);
+const SVG_TAGS = new Set(['svg', 'use', 'path']);
 /** Properties that `morph` carries over, since they are no attributes. */
-const CARRIED = ['$onpress', '$oninput', '$onkeydown', '$embedded'];
+const CARRIED = ['$onpress', '$oninput', '$onkeydown', '$onfile', '$embedded'];
 
 const isAbsent = value => value === undefined || value === null || value === false;
 
@@ -71,3 +71,11 @@ addEventListener('click', event => {
 });
 addEventListener('input', event => event.target.$oninput?.(event));
 addEventListener('keydown', event => event.target.$onkeydown?.(event));
+// A file that is dropped anywhere goes to the element that takes files. The browser would leave the page to show it.
+for (const type of ['dragover', 'drop']) {
+  addEventListener(type, event => {
+    if (!event.dataTransfer?.types.includes('Files')) return;
+    event.preventDefault();
+    if (type === 'drop') document.querySelector('.drop')?.$onfile(event.dataTransfer.files[0]);
+  });
+}

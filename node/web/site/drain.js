@@ -1,7 +1,7 @@
 // Cordons, drains and uncordons machines, as kubectl does.
 
 import { patch } from './actions.js';
-import { encoded, request } from './api.js';
+import { encoded, newOperation, request } from './api.js';
 import { ask, attempt, tell } from './dialogs.js';
 import { changed, sleep } from './drawing.js';
 import { may } from './facts.js';
@@ -22,15 +22,16 @@ export const mayCordon = () => may('patch', NODES);
 /** Asks for all rights at once, so that the buttons appear together and none moves under the pointer. */
 export const mayDrain = () => [mayCordon(), may('list', PODS), may('create', sub(PODS, 'eviction'))].every(Boolean);
 
-const setCordoned = (name, unschedulable, onwarning) =>
-  patch(objectPath(NODES, { name }), 'merge', { spec: { unschedulable } }, { onwarning });
+const setCordoned = (name, unschedulable, options) =>
+  patch(objectPath(NODES, { name }), 'merge', { spec: { unschedulable } }, options);
 
-export const cordon = name => attempt(warn => setCordoned(name, true, warn), `${name} takes no new pods.`);
+export const cordon = name =>
+  attempt(onwarning => setCordoned(name, true, { onwarning }), `${name} takes no new pods.`);
 
 /** Also ends a drain of the machine. */
 export function uncordon(name) {
   drains.delete(name);
-  return attempt(warn => setCordoned(name, null, warn), `${name} takes pods again.`);
+  return attempt(onwarning => setCordoned(name, null, { onwarning }), `${name} takes pods again.`);
 }
 
 export async function drain(name) {
@@ -42,11 +43,11 @@ export async function drain(name) {
     lost.length > 0 && `Nothing starts these again: ${listed(lost)}.`,
   ];
   if (!(await ask({ title: `Drain ${name}?`, lines, yes: 'Drain', harmful: lost.length > 0 }))) return;
-  const progress = { total: 0, evicted: 0, waitsFor: '' };
+  const progress = { total: 0, evicted: 0, waitsFor: '', operation: newOperation() };
   const isWanted = () => drains.get(name) === progress;
   drains.set(name, progress);
   try {
-    await setCordoned(name, true);
+    await setCordoned(name, true, { operation: progress.operation });
     await evictAll(await podsToEvict(name), progress, isWanted);
     if (isWanted()) tell(`${name} is drained: ${count(progress.evicted, 'pod')} evicted.`);
   } catch (error) {
@@ -73,7 +74,7 @@ async function evictAll(pods, progress, isWanted) {
     if (retries > 0) await sleep(RETRY_MS);
     for (const pod of left) {
       if (!isWanted()) return;
-      const refusal = await evict(pod);
+      const refusal = await evict(pod, progress.operation);
       if (refusal) progress.waitsFor = `${pod.name}: ${refusal}`;
       else left.delete(pod);
       progress.evicted = progress.total - left.size;
@@ -83,10 +84,10 @@ async function evictAll(pods, progress, isWanted) {
 }
 
 /** Resolves to why the eviction must wait, or to nothing once the pod is on its way out. */
-async function evict(metadata) {
+async function evict(metadata, operation) {
   const body = { apiVersion: 'policy/v1', kind: 'Eviction', metadata };
   try {
-    await request(`${objectPath(PODS, metadata)}/eviction`, { method: 'POST', body });
+    await request(`${objectPath(PODS, metadata)}/eviction`, { method: 'POST', body, operation });
   } catch (error) {
     if (error.status === MUST_WAIT) return error.message;
     if (error.status !== GONE) throw error;

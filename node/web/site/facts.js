@@ -13,7 +13,7 @@ const RIGHTS_LIFE_MS = 60_000;
 const facts = new Map();
 
 /** `{ value, error }` of the last `load`, which is repeated once that is older than `lifeMs`. */
-function fact(key, load, lifeMs) {
+export function fact(key, load, lifeMs) {
   const entry = facts.get(key) ?? { staleAt: 0 };
   facts.delete(key);
   facts.set(key, entry);
@@ -32,10 +32,16 @@ export const polled = (path, lifeMs) => fact(`${session.machine} ${path}`, () =>
 
 /** Whether the user has a right, in a namespace or in all; undefined until that is known. */
 export function allowed(verb, { group, plural, subresource }, namespace = '') {
-  const resourceAttributes = { verb, group, resource: plural, subresource, namespace };
-  const body = { apiVersion: 'authorization.k8s.io/v1', kind: 'SelfSubjectAccessReview', spec: { resourceAttributes } };
+  return reviewed({ resourceAttributes: { verb, group, resource: plural, subresource, namespace } });
+}
+
+/** Whether to offer a change that is a POST to one of skein's own paths. */
+export const mayPost = path => !cluster.silence && reviewed({ nonResourceAttributes: { verb: 'post', path } });
+
+function reviewed(spec) {
+  const body = { apiVersion: 'authorization.k8s.io/v1', kind: 'SelfSubjectAccessReview', spec };
   const review = () => request('/apis/authorization.k8s.io/v1/selfsubjectaccessreviews', { method: 'POST', body });
-  return fact(JSON.stringify(resourceAttributes), review, RIGHTS_LIFE_MS).value?.status.allowed;
+  return fact(JSON.stringify(spec), review, RIGHTS_LIFE_MS).value?.status.allowed;
 }
 
 /** Whether to offer a change: the user has the right, and the machine answers. */

@@ -2,10 +2,11 @@
 
 import { NO_RELAY } from './api.js';
 import { h, icon } from './dom.js';
+import { draw } from './drawing.js';
 import { button, command } from './parts.js';
 import { link } from './routes.js';
 import { openSearch } from './search.js';
-import { session } from './session.js';
+import { isDirect, leave, session } from './session.js';
 import { cluster, currentMachine, lookFrom, otherMachines } from './status.js';
 import { clock, count } from './words.js';
 
@@ -13,10 +14,11 @@ import { clock, count } from './words.js';
 const OFFERED_LIMIT = 4;
 const THEME_ITEM = 'skein.theme';
 
-export const PAGES = ['Now', 'Workloads', 'Machines', 'Services', 'Volumes', 'Events'].map((title, index) => ({
-  title,
-  path: index ? title.toLowerCase() : '',
-}));
+const TITLES = ['Now', 'Workloads', 'Machines', 'Services', 'Volumes', 'Events', 'History', 'Objects'];
+/** How many of them fit into a phone's bar. The others are icons at its top. */
+const BAR_LIMIT = 6;
+
+export const PAGES = TITLES.map((title, index) => ({ title, path: index ? title.toLowerCase() : '' }));
 
 const root = document.documentElement;
 const systemTheme = () => (matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light');
@@ -27,6 +29,11 @@ function switchTheme() {
   // Switching back follows the system again.
   root.dataset.theme = next === systemTheme() ? '' : next;
   localStorage.setItem(THEME_ITEM, root.dataset.theme);
+}
+
+function signOutNow() {
+  leave();
+  draw();
 }
 
 /** The navigation, with the page of the path `current` marked. */
@@ -47,13 +54,15 @@ export function navigation(current) {
     button('Skip to content', () => document.querySelector('main').focus(), 'button.skip'),
     h('a.brand', { href: link() }, icon('bird'), 'skein'),
     h('button.search', { type: 'button', 'aria-label': 'Search', onpress: openSearch }, search),
-    h('ul', {}, PAGES.map(item)),
+    h('ul.bar', {}, PAGES.slice(0, BAR_LIMIT).map(item)),
+    h('ul.further', {}, PAGES.slice(BAR_LIMIT).map(item)),
     h(
       'div.viewer',
       {},
       currentMachine() && h('p.from', {}, 'Seen from ', h('b', {}, currentMachine())),
       user && h('p.user', {}, 'as ', h('b', {}, user)),
       h('button.plain', { type: 'button', onpress: switchTheme }, icon('theme'), 'Light or dark'),
+      isDirect && button('Sign out', signOutNow, 'button.plain.leave'),
     ),
   );
 }
@@ -62,14 +71,16 @@ export function navigation(current) {
 export function silenceNotice() {
   const { silence, status, answeredAt } = cluster;
   const hasRelay = silence.status !== NO_RELAY;
-  const who = hasRelay ? currentMachine() || 'The machine' : 'skein ui';
+  const who = hasRelay || isDirect ? currentMachine() || 'The machine' : 'skein ui';
+  // Another machine may have taken the name, and the browser asks about its certificate only for a whole page.
+  const advice = isDirect ? 'Reload to try another. ' : 'Is it still running? ';
   const then = status ? `This page shows how things were at ${clock(answeredAt)}.` : silence.message;
   const offers = otherMachines().slice(0, OFFERED_LIMIT).map(name => button(`Look from ${name}`, () => lookFrom(name)));
   return h(
     'div.silence',
     { role: 'alert' },
-    h('p', {}, h('b', {}, `${who} does not answer.`), ' ', !hasRelay && 'Is it still running? ', then),
-    hasRelay && h('div.buttons', {}, offers),
+    h('p', {}, h('b', {}, `${who} does not answer.`), ' ', !hasRelay && advice, then),
+    hasRelay && !isDirect && h('div.buttons', {}, offers),
   );
 }
 
@@ -80,7 +91,7 @@ export function signedOut() {
     h('p.brand', {}, icon('bird'), 'skein'),
     h('h1', {}, 'You are signed out'),
     session.reason && h('p', {}, session.reason),
-    h('p', {}, 'Run this on your own computer, and open the link that it prints:'),
+    h('p', {}, `Run this on your own computer, and ${isDirect ? 'scan the code' : 'open the link'} that it prints:`),
     command('skein ui'),
     h('p.soft', {}, 'It uses your kubeconfig, so the page has the same rights as your kubectl.'),
   );

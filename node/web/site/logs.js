@@ -1,9 +1,11 @@
 // Follows the logs of several containers, and shows them as one in the order of their lines' times.
 
 import { stream } from './api.js';
+import { attempt } from './dialogs.js';
 import { embed, h } from './dom.js';
-import { hold } from './drawing.js';
+import { draw, hold } from './drawing.js';
 import { allowed } from './facts.js';
+import { button, pageState } from './parts.js';
 import { PODS, objectPath, sub } from './resources.js';
 import { byMetadata, shortened } from './words.js';
 
@@ -14,6 +16,12 @@ const LINES_LIMIT = 2000;
 const LINE_CHARS_LIMIT = 4000;
 /** How many earlier lines of each container are fetched. */
 const TAIL_LINES = 200;
+/** How many earlier lines of each container are searched, or saved. */
+const SEARCHED_LINES = 50_000;
+/** A search reads the logs again, so it waits for this pause in the typing. */
+const TYPING_MS = 300;
+/** How long the logs may take to arrive for saving, and how long the browser has to take the file. */
+const SAVE_LIMIT_MS = 60_000;
 /** A log that breaks off is read again after this pause, for as long as it is shown. */
 const RETRY_MS = 3000;
 /** Lines are collected for this long, so that a flood costs one layout and not one for each line. */
@@ -26,19 +34,48 @@ const ESCAPE_SEQUENCE = /\x1b\[[0-9;?]*[a-zA-Z]/g;
 /** The section with the logs of an object's pods. */
 export function logs(about, pods) {
   if (!allowed('get', sub(PODS, 'log'), about.namespace)) return false;
-  const view = hold(`logs ${about.path}`, signal => new LogView(about.name, signal));
+  const state = pageState('logs', { sought: '', timer: 0 });
+  const view = hold(`logs ${about.path} ${state.sought}`, signal => new LogView(about.name, state.sought, signal));
   const sources = pods.toSorted(byMetadata).flatMap(pod => sourcesOf(pod, about));
   // Of a CronJob's many finished pods, the running ones matter most.
   sources.sort((a, b) => b.isRunning - a.isRunning);
   view.follow(sources.slice(0, SOURCES_LIMIT));
+  const onsave = () => attempt(() => save(about.name, sources.slice(0, SOURCES_LIMIT), state.sought), 'Saved.');
   const note = `These are ${SOURCES_LIMIT} of ${sources.length} containers. Open a pod to see its own logs.`;
   return h(
     'section',
     { key: 'logs', id: 'logs' },
-    h('h2', {}, 'Logs'),
+    h('div.heading', {}, h('h2', {}, 'Logs'), searchField(state), sources.length > 0 && button('Save logs', onsave)),
     embed(view.element),
     sources.length > SOURCES_LIMIT && h('p.line', {}, note),
   );
+}
+
+function searchField(state) {
+  const oninput = ({ target }) => {
+    clearTimeout(state.timer);
+    state.timer = setTimeout(() => {
+      state.sought = target.value.trim().toLowerCase();
+      draw();
+    }, TYPING_MS);
+  };
+  return h('input.filter', { type: 'search', placeholder: 'Search the logs', 'aria-label': 'Search the logs', oninput });
+}
+
+const holds = (text, sought) => !sought || text.replace(ESCAPE_SEQUENCE, '').toLowerCase().includes(sought);
+
+/** Downloads the lines that hold `sought`, container by container, with their times. */
+async function save(name, sources, sought) {
+  const [lines, signal] = [[], AbortSignal.timeout(SAVE_LIMIT_MS)];
+  for (const { path, container, label } of sources) {
+    const query = new URLSearchParams({ container, timestamps: true, tailLines: SEARCHED_LINES });
+    const online = line => holds(STAMPED.exec(line)?.[3] ?? line, sought) && lines.push(`${label} ${line}\n`.trimStart());
+    await stream(`${path}?${query}`, online, signal);
+  }
+  if (signal.aborted) throw new Error('The logs did not arrive in time. Use skein logs instead.');
+  const href = URL.createObjectURL(new Blob(lines, { type: 'text/plain' }));
+  h('a', { href, download: `${name}.log` }).click();
+  setTimeout(() => URL.revokeObjectURL(href), SAVE_LIMIT_MS);
 }
 
 /** The containers of a pod that have a log. */
@@ -62,10 +99,13 @@ class LogView {
   #readers = new Map();
   #batch = [];
   #batchTimer = 0;
+  #sought;
 
-  constructor(name, signal) {
+  constructor(name, sought, signal) {
+    this.#sought = sought;
     // Screen readers would never finish announcing a busy log.
-    this.element = h('div.log', { role: 'log', 'aria-live': 'off', 'aria-label': `Logs of ${name}`, tabindex: 0 });
+    const attributes = { role: 'log', 'aria-live': 'off', 'aria-label': `Logs of ${name}`, tabindex: 0 };
+    this.element = h(sought ? 'div.log.searched' : 'div.log', attributes);
     signal.addEventListener('abort', () => this.follow([]));
   }
 
@@ -87,7 +127,8 @@ class LogView {
   async #read({ path, container, label, run }, reader) {
     reader.retryAt = Infinity;
     const shownUntil = reader.time ?? '';
-    const query = new URLSearchParams({ container, follow: true, timestamps: true, tailLines: TAIL_LINES });
+    const tailLines = this.#sought ? SEARCHED_LINES : TAIL_LINES;
+    const query = new URLSearchParams({ container, follow: true, timestamps: true, tailLines });
     // The API takes whole seconds, so some lines come again.
     if (shownUntil) query.set('sinceTime', `${shownUntil.split('.')[0]}Z`);
     const online = line => {
@@ -95,7 +136,7 @@ class LogView {
       const time = seconds ? `${seconds}.${fraction.padEnd(9, '0')}` : reader.time;
       if (seconds && time <= shownUntil) return;
       Object.assign(reader, { time, complaint: undefined });
-      this.#add({ time, label, text });
+      if (holds(text, this.#sought)) this.#add({ time, label, text });
     };
     try {
       await stream(`${path}?${query}`, online, reader.stop.signal);

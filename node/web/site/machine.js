@@ -3,12 +3,14 @@
 import { h } from './dom.js';
 import { cordon, drain, drains, mayCordon, mayDrain, uncordon } from './drain.js';
 import { eventsAbout } from './events.js';
-import { widestNamespace } from './facts.js';
+import { allowed, widestNamespace } from './facts.js';
+import { machineGraphs } from './graphs.js';
 import { linkOf, machineState, siteOf } from './machines.js';
-import { button, crumbs, empty, facts, missing, section, stateWord, top } from './parts.js';
+import { button, crumbs, empty, facts, linkButton, missing, section, stateWord, top } from './parts.js';
 import { podList } from './pods.js';
 import { EVENTS, NODES, POD_METRICS } from './resources.js';
-import { link } from './routes.js';
+import { link, yamlLink } from './routes.js';
+import { isDirect } from './session.js';
 import { allPods, cluster, isSame, lookFrom } from './status.js';
 import { troubles } from './troubles.js';
 import { machineGauges } from './usage.js';
@@ -34,6 +36,7 @@ export function machinePage(name) {
     drains.has(name) && drainProgress(drains.get(name)),
     troubles(trouble => isSame(trouble.about, about)),
     machine.reachable && h('div.load.wide', {}, machineGauges()(name)),
+    machine.reachable && machineGraphs(name),
     section('Pods', pods.length ? podList(pods, widestNamespace('list', POD_METRICS), true) : none),
     section('Details', details(machine, node)),
     eventsAbout(widestNamespace('watch', EVENTS), object => isSame(object, about)),
@@ -42,7 +45,8 @@ export function machinePage(name) {
 
 function controls({ name, cordoned }) {
   return [
-    name !== cluster.status.machine && button(`Look from ${name}`, () => lookFrom(name)),
+    allowed('get', NODES) && linkButton('YAML', yamlLink({ kind: 'Node', name })),
+    !isDirect && name !== cluster.status.machine && button(`Look from ${name}`, () => lookFrom(name)),
     mayCordon() && (cordoned ? button('Uncordon', () => uncordon(name)) : button('Cordon', () => cordon(name))),
     mayDrain() && !drains.has(name) && button('Drain', () => drain(name)),
   ];

@@ -1,6 +1,7 @@
 // The list of machines, with their load and what they run.
 
 import { h, icon } from './dom.js';
+import { drill } from './drill.js';
 import { dots, empty, filter, rows, soft, top } from './parts.js';
 import { reach } from './reach.js';
 import { link, linkTo } from './routes.js';
@@ -39,6 +40,7 @@ export function machinesPage() {
     troubles(({ about }) => about?.kind === 'Node'),
     shown.length ? machineList(shown) : empty('No machine matches', 'Try fewer letters.'),
     cluster.status.machines.length > 1 && reach(),
+    drill(),
   ];
 }
 

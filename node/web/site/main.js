@@ -1,12 +1,16 @@
 // Starts the page, and draws the part of it that the address names.
 
+import { deployPage } from './deploy.js';
 import { h, morph } from './dom.js';
 import { draw, drawWith } from './drawing.js';
 import { eventsPage } from './events.js';
 import { PAGES, navigation, signedOut, silenceNotice } from './frame.js';
+import { historyPage } from './history.js';
 import { machinePage } from './machine.js';
 import { machinesPage } from './machines.js';
 import { nowPage } from './now.js';
+import { objectPage } from './object.js';
+import { objectsPage } from './objects.js';
 import { loading, top } from './parts.js';
 import { podPage } from './pod.js';
 import { route } from './routes.js';
@@ -14,7 +18,8 @@ import { drawSearch } from './search.js';
 import { servicesPage } from './services.js';
 import { codeInAddress, session, signIn } from './session.js';
 import { cluster, pollStatus } from './status.js';
-import { volumesPage } from './volumes.js';
+import { trashPage } from './trash.js';
+import { volumePage, volumesPage } from './volumes.js';
 import { workloadPage } from './workload.js';
 import { workloadsPage } from './workloads.js';
 
@@ -28,7 +33,13 @@ const VIEWS = new Map([
   ['machine', [machinePage, 'machines']],
   ['services', [servicesPage, 'services']],
   ['volumes', [volumesPage, 'volumes']],
+  ['volume', [volumePage, 'volumes']],
   ['events', [eventsPage, 'events']],
+  ['history', [historyPage, 'history']],
+  ['trash', [trashPage, 'history']],
+  ['objects', [objectsPage, 'objects']],
+  ['object', [objectPage, 'objects']],
+  ['deploy', [deployPage, 'workloads']],
 ]);
 
 const app = document.getElementById('app');

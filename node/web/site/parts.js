@@ -15,6 +15,8 @@ const ANNOTATION_CHARS_LIMIT = 500;
 const KEPT_BY_TOOLS = /last-applied-configuration$|kubernetes\.io\/revision$/;
 
 export const button = (text, onpress, name = 'button') => h(name, { type: 'button', onpress, key: text }, text);
+export const linkButton = (text, href) => h('a.button', { href, key: text }, text);
+export const labelled = (text, field) => h('label.field', { key: text }, h('span', {}, text), field);
 export const soft = (...text) => h('span.soft', {}, text);
 export const command = text => h('pre.command', {}, text);
 export const loading = () => h('p.loading', {}, 'Loading…');
@@ -96,6 +98,29 @@ export function rows(name, items, row, limit = ROWS_LIMIT) {
   };
   const last = more > 0 && h('li.more', {}, button(`Show ${more} more`, showMore, 'button.plain'));
   return h(name, {}, items.slice(0, state.shown).map(item => row(item)), last);
+}
+
+/** What `show(value)` draws once a polled answer is there, or why it is not. */
+export function whenAnswered({ value, error }, what, show) {
+  if (value) return [notes(value.warnings), show(value)];
+  return error ? empty(`Cannot show ${what}`, error.message) : loading();
+}
+
+/** A title that opens and closes what `inside()` draws. */
+export function foldable(name, title, inside, isOpen = false) {
+  const state = pageState(`fold ${name}`, { isOpen });
+  const onpress = () => {
+    state.isOpen = !state.isOpen;
+    draw();
+  };
+  const attributes = { type: 'button', 'aria-expanded': `${state.isOpen}`, onpress };
+  return [h('button.fold', attributes, title), state.isOpen && inside()];
+}
+
+/** Sentences that need attention, in the `state` of a mark. */
+export function notes(texts, state = 'busy') {
+  const note = text => h('li', {}, stateWord({ state, word: text }));
+  return texts?.length > 0 && h('ul.notes', {}, texts.map(note));
 }
 
 /** What `show()` draws once a watched list is there, or why it is not. */

@@ -4,10 +4,10 @@ import { deletePod, mayDelete } from './actions.js';
 import { h } from './dom.js';
 import { eventsAbout } from './events.js';
 import { logs } from './logs.js';
-import { annotations, button, crumbs, facts, loading, missing, section, stateWord, top } from './parts.js';
+import { annotations, button, crumbs, facts, linkButton, loading, missing, section, stateWord, top } from './parts.js';
 import { why } from './pods.js';
 import { PODS, objectPath } from './resources.js';
-import { link, linkTo } from './routes.js';
+import { link, linkTo, yamlLink } from './routes.js';
 import { allPods, isSame } from './status.js';
 import { terminalSection } from './terminal.js';
 import { troubles } from './troubles.js';
@@ -34,7 +34,7 @@ export function podPage(namespace, name) {
   const remove = () => deletePod(about, hasOwner, owner ? linkTo(owner) : link('workloads'));
   return [
     crumbs(['Workloads', link('workloads')], owner && [owner.name, linkTo(owner)]),
-    top(name, line, mayDelete(about) && button('Delete', remove)),
+    top(name, line, linkButton('YAML', yamlLink(about)), mayDelete(about) && button('Delete', remove)),
     troubles(one => isSame(one.about, about) || (one.pod === name && one.about?.namespace === namespace)),
     why(about),
     logs(about, [pod]),

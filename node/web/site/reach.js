@@ -4,6 +4,7 @@ import { request } from './api.js';
 import { h } from './dom.js';
 import { changed, hold, sleep } from './drawing.js';
 import { button, loading, mark, section } from './parts.js';
+import { isDirect } from './session.js';
 import { cluster, lookFrom } from './status.js';
 import { byName, listed } from './words.js';
 
@@ -43,6 +44,7 @@ const namesOf = (view, reachable) =>
 
 /** The machines, grouped by whom they reach. */
 export function reach() {
+  if (isDirect) return false;
   const { status } = cluster;
   const views = hold('views', signal => {
     const views = new Map();

@@ -5,6 +5,8 @@ import { encoded } from './api.js';
 const resource = (group, plural, version = 'v1') => ({ group, plural, version });
 
 export const CLAIMS = resource('', 'persistentvolumeclaims');
+export const CONFIG_MAPS = resource('', 'configmaps');
+export const DEPLOYMENTS = resource('apps', 'deployments');
 export const ENDPOINT_SLICES = resource('discovery.k8s.io', 'endpointslices');
 export const EVENTS = resource('', 'events');
 export const INGRESSES = resource('networking.k8s.io', 'ingresses');
@@ -13,6 +15,7 @@ export const NODES = resource('', 'nodes');
 export const POD_METRICS = resource('metrics.k8s.io', 'pods', 'v1beta1');
 export const PODS = resource('', 'pods');
 export const REPLICA_SETS = resource('apps', 'replicasets');
+export const SECRETS = resource('', 'secrets');
 export const SERVICES = resource('', 'services');
 export const VOLUMES = resource('', 'persistentvolumes');
 

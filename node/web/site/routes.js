@@ -6,6 +6,12 @@ export const link = (...steps) => `#/${steps.map(encodeURIComponent).join('/')}`
 
 export const isWorkload = kind => WORKLOAD_KINDS.has(kind);
 
+/** The page with an object's YAML. */
+export const yamlLink = ({ kind, namespace = '', name }) => link('object', kind, namespace, name);
+
+/** The page with an object's history. */
+export const historyLink = ({ kind, namespace = '', name }) => link('history', kind, namespace, name);
+
 /** The page that shows an object; undefined for kinds without one. */
 export function linkTo({ kind, namespace = '', name = '' }) {
   if (isWorkload(kind)) return link('workload', kind, namespace, name);

@@ -3,9 +3,10 @@
 import { h } from './dom.js';
 import { empty, filter, rows, section, soft, stateWord, top, whenLoaded } from './parts.js';
 import { ENDPOINT_SLICES, INGRESSES, SERVICES } from './resources.js';
+import { yamlLink } from './routes.js';
 import { cluster, isSame } from './status.js';
 import { troubles } from './troubles.js';
-import { watchedWidely } from './watch.js';
+import { watched, watchedWidely } from './watch.js';
 import { byMetadata, count, listed } from './words.js';
 
 /** How many ports of a Service, and how many routes of an Ingress, are shown; the others are counted. */
@@ -38,6 +39,25 @@ export function servicesPage(initialFilter) {
     part('Ingresses', ingresses, 'ul.entries.ingresses', ingressRow, 'An Ingress gives a Service a host and a path.'),
     part('Services', services, 'ul.entries.services', serviceRow, 'kubectl expose gives a workload an address.'),
   ];
+}
+
+/** The section with the Services that select pods with these labels, and the Ingresses that lead to those. */
+export function addresses(namespace, labels) {
+  const services = watched(SERVICES, namespace);
+  const selects = ({ spec }) => {
+    const wanted = Object.entries(spec.selector ?? {});
+    return wanted.length > 0 && wanted.every(([key, value]) => labels[key] === value);
+  };
+  const own = services.items.filter(selects).sort(byMetadata);
+  if (!own.length) return false;
+  const isOwn = backend => own.some(({ metadata }) => metadata.name === backend?.service?.name);
+  const ingresses = watched(INGRESSES, namespace).items.filter(({ spec = {} }) => {
+    const paths = (spec.rules ?? []).flatMap(rule => rule.http?.paths ?? []);
+    return isOwn(spec.defaultBackend) || paths.some(path => isOwn(path.backend));
+  });
+  const endpoints = endpointStates(services, watched(ENDPOINT_SLICES, namespace));
+  const row = object => (own.includes(object) ? serviceRow(object, endpoints) : ingressRow(object, endpoints, isOwn));
+  return section('Address', rows('ul.entries.addresses', [...ingresses.sort(byMetadata), ...own], row));
 }
 
 /** A function from a Service's namespace and name to its state and the word for it; false while that is unknown. */
@@ -75,10 +95,11 @@ function troublesOf(kind, { namespace, name }) {
 
 function entry({ metadata }, kind, state, lines) {
   const more = lines.length - LINES_LIMIT;
+  const href = yamlLink({ ...metadata, kind: kind === 'Ingress' ? kind : 'Service' });
   return h(
     'li',
     { key: metadata.uid },
-    h('div.name', {}, h('h3', {}, metadata.name), soft(`${kind} in ${metadata.namespace}`)),
+    h('div.name', {}, h('h3', {}, h('a', { href }, metadata.name)), soft(`${kind} in ${metadata.namespace}`)),
     h('div.lines', {}, state, lines.slice(0, LINES_LIMIT), more > 0 && h('p.soft', {}, `and ${more} more`)),
   );
 }
@@ -105,7 +126,7 @@ function portLine({ name, port, targetPort = port, nodePort, protocol = 'TCP', a
   return h('p', {}, soft('Port '), text, host && [', at ', scheme ? webLink(scheme, host, port) : `${host}:${port}`]);
 }
 
-function ingressRow(ingress, endpoints) {
+function ingressRow(ingress, endpoints, isShown = () => true) {
   const { metadata, spec = {} } = ingress;
   const addresses = addressesOf(ingress);
   const covers = (pattern, host) => pattern === host || pattern === host?.replace(/^[^.]+/, '*');
@@ -118,13 +139,13 @@ function ingressRow(ingress, endpoints) {
     return h('p.route', {}, h('span', {}, from, soft(' to '), to), state && stateWord(state));
   };
   const routes = (spec.rules ?? []).flatMap(({ host, http }) =>
-    (http?.paths ?? []).map(({ path = '/', backend }) =>
+    (http?.paths ?? []).filter(({ backend }) => isShown(backend)).map(({ path = '/', backend }) =>
       line(webLink(hasTls(host) ? 'https' : 'http', host || addresses[0] || '*', undefined, path), backend),
     ),
   );
   return entry(ingress, 'Ingress', false, [
     ...routes,
-    spec.defaultBackend && line('Anything else', spec.defaultBackend),
+    spec.defaultBackend && isShown(spec.defaultBackend) && line('Anything else', spec.defaultBackend),
     addresses.length > 0 && h('p', {}, soft('Served at '), listed(addresses)),
   ]);
 }

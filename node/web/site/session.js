@@ -3,6 +3,9 @@
 const SIGN_IN_ITEM = 'skein.sign-in';
 const MACHINE_ITEM = 'skein.machine';
 
+/** Whether a machine serves the page itself, as to a phone. Only the relay has terminals and other machines' views. */
+export const isDirect = location.protocol === 'https:';
+
 export const session = {
   /** Empty while signed out. */
   key: '',
@@ -15,14 +18,15 @@ export const session = {
 };
 
 /** The sign-in code in the address, or null. */
-export const codeInAddress = () => new URLSearchParams(location.hash.slice(1)).get('code');
+export const codeInAddress = () => inAddress('code');
+const inAddress = name => new URLSearchParams(location.hash.slice(1)).get(name);
 
 /** Takes the key of an earlier sign-in, or a new one if the address has a code that is still good. */
 export async function signIn() {
-  const code = codeInAddress();
+  const [code, namespace] = [codeInAddress(), inAddress('namespace')];
   if (code !== null) {
     history.replaceState(null, '', location.pathname);
-    await redeem(code);
+    await redeem(code, namespace ?? '');
   }
   try {
     const { key = '', namespace = '' } = JSON.parse(localStorage.getItem(SIGN_IN_ITEM)) ?? {};
@@ -32,7 +36,7 @@ export async function signIn() {
   }
 }
 
-async function redeem(code) {
+async function redeem(code, namespace) {
   const request = { method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify({ code }) };
   try {
     const answer = await fetch('sign-in', request);
@@ -40,7 +44,7 @@ async function redeem(code) {
       session.reason = 'This link was used before, or is no longer valid. Each link works once.';
       return;
     }
-    localStorage.setItem(SIGN_IN_ITEM, await answer.text());
+    localStorage.setItem(SIGN_IN_ITEM, JSON.stringify({ namespace, ...(await answer.json()) }));
     setMachine('');
   } catch {
     session.reason = 'The program that printed this link does not answer.';
@@ -52,7 +56,14 @@ export function signOut() {
   // Another tab may have stored a newer key meanwhile.
   if (localStorage.getItem(SIGN_IN_ITEM)?.includes(session.key)) localStorage.removeItem(SIGN_IN_ITEM);
   session.key = '';
-  session.reason ||= 'The sign-in has ended: skein ui was restarted, or the kubeconfig has expired.';
+  const why = isDirect ? 'it has expired, or was revoked' : 'skein ui was restarted, or the kubeconfig has expired';
+  session.reason ||= `The sign-in has ended: ${why}.`;
+}
+
+/** Forgets the key because the user says so. */
+export function leave() {
+  session.reason = 'This browser has forgotten its credential.';
+  signOut();
 }
 
 /** Sends this tab's further requests to a machine. */

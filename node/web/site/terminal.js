@@ -8,6 +8,7 @@ import { pasted, sequenceOf } from './keys.js';
 import { button, pageState, section } from './parts.js';
 import { PODS, objectPath, sub } from './resources.js';
 import { paint } from './screen.js';
+import { isDirect } from './session.js';
 import { cluster } from './status.js';
 
 const SHELL = 'export TERM=xterm-256color; if command -v bash >/dev/null; then exec bash; else exec sh; fi';
@@ -36,6 +37,7 @@ const HINT = 'To leave the terminal, press Shift+Tab, or Escape and then Tab. Sh
 
 /** The section that offers a terminal in each running container, to those who may have one. */
 export function terminalSection({ metadata, status }) {
+  if (isDirect) return false;
   // Over a WebSocket the API asks for both rights.
   const rights = ['create', 'get'].map(verb => allowed(verb, sub(PODS, 'exec'), metadata.namespace));
   if (!rights.every(Boolean)) return false;

@@ -1,10 +1,11 @@
 // The page of volumes: each claim, who uses it, and where its data is.
 
 import { h } from './dom.js';
-import { empty, filter, rows, soft, stateWord, top, whenLoaded } from './parts.js';
+import { volumeGraph } from './graphs.js';
+import { crumbs, empty, filter, linkButton, missing, rows, soft, stateWord, top, whenLoaded } from './parts.js';
 import { CLAIMS, PODS, VOLUMES } from './resources.js';
-import { link } from './routes.js';
-import { cluster } from './status.js';
+import { historyLink, link, yamlLink } from './routes.js';
+import { cluster, isSame } from './status.js';
 import { troubles } from './troubles.js';
 import { watched, watchedWidely } from './watch.js';
 import { byMetadata } from './words.js';
@@ -16,21 +17,41 @@ const COPYING = /^copying to .+: (\d+) %$/;
 
 const conditionOf = (claim, type) => claim.status?.conditions?.find(condition => condition.type === type);
 
-export function volumesPage(initialFilter) {
-  const claims = watchedWidely(CLAIMS);
+/** A function that draws a claim's row, given the pods that may use it. Its name is the heading `heading`. */
+export function claimRows(allPods, heading) {
   const volumes = new Map(watched(VOLUMES, '').items.map(volume => [volume.metadata.name, volume]));
-  const users = usersByClaim(watchedWidely(PODS).items);
+  const users = usersByClaim(allPods);
   const measured = cluster.status.volumes ?? [];
   const fills = new Map(measured.map(({ about, fill }) => [`${about.namespace}/${about.name}`, fill]));
+  return claim => {
+    const name = `${claim.metadata.namespace}/${claim.metadata.name}`;
+    const pods = (users.get(name) ?? []).map(({ pod }) => pod);
+    return claimRow(claim, volumes.get(claim.spec.volumeName), pods, fills.get(name), heading);
+  };
+}
+
+export function volumePage(namespace, name) {
+  if (!namespace || !name) return missing();
+  const about = { kind: 'PersistentVolumeClaim', namespace, name };
+  const list = watched(CLAIMS, namespace, name);
+  if (list.loaded && !list.items.length) return missing(name);
+  const row = claimRows(watched(PODS, namespace).items, 'h2');
+  const controls = [linkButton('YAML', yamlLink(about)), linkButton('History', historyLink(about))];
+  return [
+    crumbs(['Volumes', link('volumes')]),
+    top(name, [h('span', {}, `Volume in ${namespace}`)], controls),
+    troubles(trouble => isSame(trouble.about, about)),
+    whenLoaded(list, 'volumes', () => [rows('ul.entries.volumes', list.items, row), volumeGraph(namespace, name)]),
+  ];
+}
+
+export function volumesPage(initialFilter) {
+  const claims = watchedWidely(CLAIMS);
+  const row = claimRows(watchedWidely(PODS).items, 'h2');
   const { field, fits, text } = filter('Filter volumes', initialFilter);
   const shown = claims.items
     .filter(({ metadata, spec }) => fits(metadata.name, metadata.namespace, spec.storageClassName))
     .sort(byMetadata);
-  const row = claim => {
-    const name = `${claim.metadata.namespace}/${claim.metadata.name}`;
-    const pods = (users.get(name) ?? []).map(({ pod }) => pod);
-    return claimRow(claim, volumes.get(claim.spec.volumeName), pods, fills.get(name));
-  };
   const none = empty('No volumes', text ? 'None matches the filter.' : 'A PersistentVolumeClaim creates one.');
   return [
     top('Volumes', [], field),
@@ -46,17 +67,18 @@ function usersByClaim(pods) {
   return Map.groupBy(uses.filter(use => use.claim), ({ pod, claim }) => `${pod.metadata.namespace}/${claim}`);
 }
 
-function claimRow(claim, volume, pods, fill) {
+function claimRow(claim, volume, pods, fill, heading) {
   const { metadata, spec, status } = claim;
   const size = status?.capacity?.storage ?? spec.resources?.requests?.storage;
   const kind = [size, spec.storageClassName].filter(Boolean).join(' of class ');
   const state = h('p', {}, stateWord(claimState(claim, pods)));
   const used = fill && h('p', {}, `${fill.percent} % full`);
   const lines = [state, used, copies(claim), location(volume), usedBy(pods)];
+  const name = h('a', { href: link('volume', metadata.namespace, metadata.name) }, metadata.name);
   return h(
     'li',
     { key: metadata.uid },
-    h('div.name', {}, h('h2', {}, metadata.name), soft(`${kind}, in ${metadata.namespace}`)),
+    h('div.name', {}, h(heading, {}, name), soft(`${kind}, in ${metadata.namespace}`)),
     h('div.lines', {}, lines),
   );
 }

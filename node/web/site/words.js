@@ -36,6 +36,16 @@ export function clock(time) {
   return Number.isNaN(date.getTime()) ? '' : timeFormat.format(date);
 }
 
+/** The local day and time, or only the time if it is today. */
+export function moment(time) {
+  const date = new Date(time);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? clock(time) : `${date.toLocaleDateString([], { month: 'short', day: 'numeric' })} ${clock(time)}`;
+}
+
+/** "Deployment shop/web". */
+export const named = ({ kind, namespace, name }) => `${kind} ${namespace ? `${namespace}/` : ''}${name}`;
+
 /** A Kubernetes quantity as a number; 0 if there is none. */
 export function amount(quantity) {
   const [, number = 0, unit] = /^([\d.]+(?:e\d+)?)([a-zA-Z]*)$/.exec(quantity ?? '') ?? [];

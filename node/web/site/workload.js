@@ -1,13 +1,17 @@
 // The page of one workload: its pods, their joint logs, its revisions, and the changes that it allows.
 
-import { deleteWorkload, mayDelete, mayPatch, mayRestart, mayScale, restart, rollBack, scale } from './actions.js';
+import { changeImage, deleteWorkload, restart, rollBack, scale } from './actions.js';
+import { mayChangeImage, mayDelete, mayPatch, mayRestart, mayScale } from './actions.js';
+import { settings, volumes } from './application.js';
 import { h } from './dom.js';
 import { eventsAbout } from './events.js';
 import { logs } from './logs.js';
-import { annotations, button, crumbs, empty, facts, missing, rows, section, soft, stateWord, top } from './parts.js';
+import { annotations, button, crumbs, empty, facts, linkButton, missing, rows, section, soft } from './parts.js';
+import { stateWord, top } from './parts.js';
 import { podList, why } from './pods.js';
 import { PODS, REPLICA_SETS, resourceOf } from './resources.js';
-import { link } from './routes.js';
+import { historyLink, link, yamlLink } from './routes.js';
+import { addresses } from './services.js';
 import { findWorkload, isSame } from './status.js';
 import { troubles } from './troubles.js';
 import { watched } from './watch.js';
@@ -25,13 +29,16 @@ export function workloadPage(kind, namespace, name) {
   const pods = workload.pods.map(pod => ({ ...pod, workload }));
   const names = new Set(pods.map(pod => pod.name));
   const podObjects = watched(PODS, namespace).items.filter(pod => names.has(pod.metadata.name));
+  const template = object && templateOf(object);
   const line = [stateWord(workload), h('span', {}, readiness(workload)), h('span', {}, `${kind} in ${namespace}`)];
   return [
     crumbs(['Workloads', link('workloads')]),
-    top(name, line, controls(workload)),
+    top(name, line, controls(workload, template)),
     troubles(trouble => isSame(trouble.about, about)),
+    template && addresses(namespace, template.metadata?.labels ?? {}),
     section('Pods', pods.length ? podList(pods, namespace) : empty('No pods', '')),
     logs(about, podObjects),
+    template && [volumes(namespace, [template, ...podObjects]), settings(namespace, template.spec)],
     kind === 'Deployment' && revisions(about, object),
     why(about),
     object && section('Details', details(object)),
@@ -40,9 +47,12 @@ export function workloadPage(kind, namespace, name) {
   ];
 }
 
-function controls(workload) {
+function controls(workload, template) {
   const { about } = workload;
   return [
+    template && linkButton('YAML', yamlLink(about)),
+    linkButton('History', historyLink(about)),
+    template && mayChangeImage(about) && button('Change image', () => changeImage(about, template)),
     mayScale(about) && button('Scale', () => scale(workload)),
     mayRestart(about) && button('Restart', () => restart(about)),
     mayDelete(about) && button('Delete', () => deleteWorkload(workload)),
@@ -50,11 +60,12 @@ function controls(workload) {
   ];
 }
 
+const templateOf = ({ spec }) => spec.template ?? spec.jobTemplate?.spec?.template;
 const imagesOf = template => (template?.spec?.containers ?? []).map(container => container.image).join(', ');
 
 function details({ metadata, spec, status }) {
   return facts([
-    ['Images', imagesOf(spec.template ?? spec.jobTemplate?.spec?.template)],
+    ['Images', imagesOf(templateOf({ spec }))],
     ['Schedule', spec.schedule && `${spec.schedule}${spec.suspend ? ' (suspended)' : ''}`],
     ['Last run', status?.lastScheduleTime && `${age(status.lastScheduleTime)} ago`],
     ['Created', `${age(metadata.creationTimestamp)} ago`],

@@ -1,5 +1,6 @@
 // The list of all workloads.
 
+import { deployLink } from './deploy.js';
 import { h } from './dom.js';
 import { dots, empty, filter, rows, soft, stateWord, top } from './parts.js';
 import { linkTo } from './routes.js';
@@ -19,7 +20,7 @@ export function workloadsPage() {
   const none = text
     ? empty('No workload matches', 'The filter looks at name, namespace, kind, state and image.')
     : empty('No workloads', 'Start one with kubectl create deployment web --image=nginx');
-  return [top('Workloads', [], field), shown.length ? rows('ul.workloads', shown, row) : none];
+  return [top('Workloads', [], field, deployLink()), shown.length ? rows('ul.workloads', shown, row) : none];
 }
 
 function row(workload) {

@@ -1,0 +1,119 @@
+//! Makes a phone's one-time code, and trades it for a token. [`skein_web::phone`] has the rules.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{Method, Request, StatusCode};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use skein_kube::status::Status;
+use skein_pki::token::Claims;
+use skein_web::phone::{self, CODE_TTL_S, MAX_OFFERS, OFFERS, TOKEN_TTL_S};
+
+use super::{ask, body, no_randomness, random};
+use crate::access::Caller;
+use crate::access::authenticate::master;
+use crate::access::credential::Credential;
+use crate::answer::{Answer, json_answer, too_many};
+use crate::shell::{Call, Origin, Shell, now_ms};
+
+/// The user who writes the offers.
+const WRITER: &str = "system:skein";
+/// The largest request to sign in, in bytes. Anyone may send one.
+const SIGN_IN_BYTES_LIMIT: usize = 256;
+/// How often a write that lost a race is tried, and the pause between.
+const TRIES_LIMIT: usize = 8;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+struct SignInRequest {
+    code: String,
+}
+
+/// Makes a code for the caller, in place of the caller's last.
+pub(super) async fn offer(shell: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+    let user = &call.caller.user;
+    // Such a token would outlast the account, or the right to impersonate.
+    if call.caller.by.is_some() || user.name.starts_with("system:") {
+        return Err(Status::new(403, "Forbidden", "a phone signs in only as a user, without impersonation"));
+    }
+    let (code, now_s) = (random()?, now_ms() / 1000);
+    let (key, end_s) = (phone::key(&code), within(shell, &call.credential, now_s + TOKEN_TTL_S));
+    let mut claims = Claims::of_user(&user.name, user.groups.clone(), now_s, CODE_TTL_S);
+    (claims.aud, claims.exp) = (vec![phone::audience(&key, end_s)], claims.exp.min(end_s));
+    let offer = shell.identity.tokens().sign(claims).map_err(no_randomness)?;
+    let is_of_another =
+        |offer: &str| shell.identity.verify_token(offer, now_ms()).is_ok_and(|one| one.0.sub != user.name);
+    let add = |offers: &mut Map<String, Value>| {
+        offers.retain(|_, offer| offer.as_str().is_some_and(is_of_another));
+        if offers.len() >= MAX_OFFERS {
+            return Err(too_many(format!("{MAX_OFFERS} codes wait to be scanned; try again in some minutes"), 60));
+        }
+        offers.insert(key.clone(), offer.as_str().into());
+        Ok(())
+    };
+    edit(shell, add).await?;
+    Ok(json!({"code": code, "ttlSeconds": end_s.saturating_sub(now_s)}))
+}
+
+/// Whether a request is one that [`sign_in`] answers.
+pub(crate) fn is_sign_in(request: &Request<Body>) -> bool {
+    request.method() == Method::POST && request.uri().path() == "/ui/sign-in"
+}
+
+/// Trades a code for a token.
+pub(crate) async fn sign_in(shell: &Arc<Shell>, origin: Origin, sent: Body) -> Result<Answer, Status> {
+    let refusal = || {
+        if let Origin::Network(from) = origin {
+            shell.metrics.api_unauthorized.increment();
+            shell.refuse(&from.ip(), "unauthorized");
+        }
+        Status::unauthorized()
+    };
+    let bytes = axum::body::to_bytes(sent, SIGN_IN_BYTES_LIMIT).await;
+    let SignInRequest { code } = body(&bytes.map_err(|_| Status::too_large(SIGN_IN_BYTES_LIMIT))?)?;
+    let key = phone::key(&code);
+    let offer = edit(shell, |offers| offers.remove(&key).ok_or_else(refusal)).await?;
+    let verified = offer.as_str().and_then(|offer| shell.identity.verify_token(offer, now_ms()).ok());
+    let (offered, epoch) = verified.ok_or_else(refusal)?;
+    let end_s = phone::end_s(&offered.aud, &key).ok_or_else(refusal)?;
+    // It counts as issued with the code, so that a revocation since then ends it.
+    let mut claims = Claims::of_user(&offered.sub, offered.groups, offered.iat, end_s.saturating_sub(offered.iat));
+    let credential = Credential::Token(Box::new(claims.clone()), epoch);
+    credential.check(shell).await?.map_err(|_| refusal())?;
+    claims.exp = within(shell, &credential, end_s);
+    let token = shell.identity.tokens().sign(claims).map_err(no_randomness)?;
+    Ok(json_answer(StatusCode::OK, &json!({"key": token})))
+}
+
+/// `end_s`, or the end of a credential if that comes first, by its expiry or by a rotation.
+fn within(shell: &Shell, credential: &Credential, end_s: u64) -> u64 {
+    let lapse_ms = credential.epoch().and_then(|epoch| shell.identity.lapse_ms(epoch));
+    [lapse_ms, credential.end_ms()].into_iter().flatten().fold(end_s, |end_s, other_ms| end_s.min(other_ms / 1000))
+}
+
+/// Changes the offers by a conditional write. If `change` fails, nothing is written.
+async fn edit<T>(
+    shell: &Arc<Shell>,
+    change: impl Fn(&mut Map<String, Value>) -> Result<T, Status>,
+) -> Result<T, Status> {
+    let call = Call { caller: Caller::of(master(WRITER)), ..Call::of_daemon(WRITER, "skein") };
+    let (namespace, name) = OFFERS;
+    let list = format!("/api/v1/namespaces/{namespace}/configmaps");
+    let path = format!("{list}/{name}");
+    for _ in 0..TRIES_LIMIT {
+        let (mut map, method, target) = match ask(shell, &call, Method::GET, &path, None).await {
+            Err(status) if status.code == 404 => (json!({"metadata": {"name": name}}), Method::POST, &list),
+            found => (found?, Method::PUT, &path),
+        };
+        let mut offers = map["data"].as_object().map_or_else(Map::new, Map::clone);
+        let result = change(&mut offers)?;
+        map["data"] = offers.into();
+        match ask(shell, &call, method, target, Some(&map)).await {
+            Err(status) if status.code == 409 => tokio::time::sleep(RETRY_PAUSE).await,
+            written => return written.map(|_| result),
+        }
+    }
+    Err(too_many("others are signing in at the same time; try again", 1))
+}

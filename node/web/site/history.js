@@ -1,0 +1,88 @@
+// The timeline: who changed what and when, with Undo, and a card for each partition that has healed.
+
+import { encoded } from './api.js';
+import { h } from './dom.js';
+import { polled } from './facts.js';
+import { button, crumbs, empty, filter, foldable, linkButton, rows, soft, top, whenAnswered } from './parts.js';
+import { link } from './routes.js';
+import { changeList, mayUndo, undo } from './undo.js';
+import { count, listed, moment, named, shortened } from './words.js';
+
+const HISTORY_LIFE_MS = 2000;
+/** What an operation changed stays as it is. */
+const DETAILS_LIFE_MS = 60_000;
+/** How many operations are fetched, the newest, and how many are shown before "Show more". */
+const OPERATIONS_LIMIT = 500;
+const FIRST_LIMIT = 30;
+/** How many lines each part of a merge card has, and how many characters a value. */
+const CARD_LINES_LIMIT = 50;
+const VALUE_CHARS_LIMIT = 200;
+
+/** Of the cluster, or of one object. */
+export function historyPage(kind, namespace, name) {
+  const query = new URLSearchParams({ limit: OPERATIONS_LIMIT });
+  if (name) query.set('object', `${kind.toLowerCase()}/${name}`);
+  if (name && namespace) query.set('namespace', namespace);
+  const { field, fits, text } = filter('Filter history');
+  const show = ({ items }) => {
+    const matches = ({ summary, user, machine, tool, changes }) =>
+      fits(summary, user, machine, tool, ...changes.map(named));
+    const shown = items.filter(matches).reverse();
+    const row = item => (item.merge ? mergeCard(item, items) : operation(item));
+    const none = empty('No changes', text ? 'None matches the filter.' : 'What users change appears here.');
+    return shown.length ? rows('ol.timeline', shown, row, FIRST_LIMIT) : none;
+  };
+  const line = name ? [h('span', {}, `of ${named({ kind, namespace, name })}`)] : [];
+  return [
+    name && crumbs(['All history', link('history')]),
+    top('History', line, field, linkButton('Trash', link('trash'))),
+    whenAnswered(polled(`/skein/v1/history?${query}`, HISTORY_LIFE_MS), 'the history', show),
+  ];
+}
+
+const timeOf = ({ time, timeMs }) => h('time', { datetime: time, title: time }, moment(timeMs));
+
+function operation(item) {
+  const { id, summary, user, machine, tool, changes } = item;
+  const origin = [user && `by ${user}`, tool && `with ${tool}`, machine && `on ${machine}`].filter(Boolean).join(' ');
+  const details = () => {
+    const answer = polled(encoded`/skein/v1/history?id=${id}`, DETAILS_LIFE_MS);
+    return whenAnswered(answer, 'it', ({ items }) => changeList(items[0]?.changes ?? changes));
+  };
+  return h(
+    'li',
+    { key: id },
+    timeOf(item),
+    h('div', {}, foldable(id, h('span.name', {}, h('b', {}, summary), soft(origin)), details)),
+    mayUndo(changes) && button('Undo', () => undo(id)),
+  );
+}
+
+function mergeCard(item, items) {
+  const { fromMs, toMs, sides, conflicts, lostEdits, ranTwice } = item.merge;
+  const part = (title, all, line) => {
+    const more = all.length - CARD_LINES_LIMIT;
+    const lines = all.slice(0, CARD_LINES_LIMIT).map(one => h('li', {}, line(one)));
+    return all.length > 0 && [h('h3', {}, title), h('ul', {}, lines, more > 0 && h('li.soft', {}, `and ${more} more`))];
+  };
+  const side = ({ machines, operations }) => {
+    const summaries = items.filter(({ id }) => operations.includes(id)).map(({ summary }) => summary);
+    const said = summaries.length > 0 && soft(` (${listed(summaries)})`);
+    return [h('b', {}, listed(machines)), `: ${count(operations.length, 'operation')}`, said];
+  };
+  const value = ({ value, user, machine, stands }) => {
+    const text = typeof value === 'string' ? h('code', {}, shortened(value, VALUE_CHARS_LIMIT)) : 'Its removal';
+    return h('li', {}, text, ` ${stands ? 'is in force' : 'is not in force'}, by ${user} on ${machine}`);
+  };
+  const conflict = one => [h('code', {}, one.path), ` of ${named(one)}`, h('ul.values', {}, one.values.map(value))];
+  const isClean = !conflicts.length && !lostEdits.length && !ranTwice.length;
+  const card = [
+    h('h2', {}, `The cluster was split from ${moment(fromMs)} to ${moment(toMs)}`),
+    isClean && h('p.soft', {}, 'Nothing conflicted, and nothing ran twice.'),
+    part('Sides', sides, side),
+    part('Set on both sides', conflicts, conflict),
+    part('Edits that met a deletion', lostEdits, one => `${named(one)}, by ${one.user} on ${one.machine}`),
+    part('Ran twice', ranTwice, text => text),
+  ];
+  return h('li', { key: item.id }, timeOf(item), h('div.merge', {}, card));
+}

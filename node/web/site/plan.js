@@ -1,0 +1,125 @@
+// Turns a manifest or a Compose file into steps, tries them without changing anything, and carries them out.
+//
+// A step is `{ action, object }`, where the action is 'apply', 'patch' (with a `patch`) or 'delete', or else it is
+// `{ action: 'wait', path }` for a list of pods that must have ended. Other steps may know their `path` too.
+
+import { newOperation, read, readIfThere, request } from './api.js';
+import { compare } from './diff.js';
+import { sleep } from './drawing.js';
+import { resourceOfObject } from './kinds.js';
+import { objectPath } from './resources.js';
+import { named } from './words.js';
+import { editable, parse, print } from './yaml.js';
+
+/** How often, and how many times, to look whether old pods have ended or a new kind is served. */
+const LOOK_MS = 500;
+const END_LOOKS_LIMIT = 1200;
+const KIND_LOOKS_LIMIT = 20;
+const NOT_FOUND = 404;
+const DEFINITION = 'CustomResourceDefinition';
+/** What other objects need comes first. */
+const rank = ({ kind }) => (kind === 'Namespace' || kind === DEFINITION ? 0 : 1);
+
+const nameOf = ({ kind, metadata }) => named({ kind, ...metadata });
+
+/** Resolves to `{ manager, steps, warnings }`. `oncompose` is called if the text is a Compose file. */
+export async function planOf(text, namespace, compose, oncompose) {
+  const { objects, compose: isCompose } = await parse(text);
+  oncompose(Boolean(isCompose));
+  if (isCompose) {
+    const plan = await request('/skein/v1/page/compose', { method: 'POST', body: { text, ...compose } });
+    return { manager: 'skein-compose', ...plan };
+  }
+  if (!objects.length) throw new Error('The text has no object. Paste a manifest or a Compose file.');
+  const steps = objects.toSorted((a, b) => rank(a) - rank(b)).map(object => ({ action: 'apply', object }));
+  return { manager: 'skein-ui', namespace, steps, warnings: [] };
+}
+
+/** Resolves to a step's path, or to undefined if its kind is unknown. Its object gets a namespace if it needs one. */
+async function place({ path, object }, { namespace }) {
+  if (path) return path;
+  const resource = await resourceOfObject(object);
+  if (!resource) return undefined;
+  if (resource.namespaced) object.metadata.namespace ||= namespace;
+  else delete object.metadata.namespace;
+  return objectPath(resource, object.metadata);
+}
+
+function send(path, { action, object, patch }, manager, options, isDry = false) {
+  const dry = isDry ? '&dryRun=All' : '';
+  if (action === 'delete') return request(`${path}?propagationPolicy=Background${dry}`, { method: 'DELETE', ...options });
+  const [type, body, force] = patch ? ['merge-patch+json', patch, ''] : ['apply-patch+yaml', object, '&force=true'];
+  const query = `?fieldManager=${manager}&fieldValidation=Strict${force}${dry}`;
+  return request(path + query, { method: 'PATCH', type: `application/${type}`, body, ...options });
+}
+
+/** Resolves to a row for each object: `{ name, verb, lines, warnings, error }`. */
+export async function preview(plan) {
+  const rows = [];
+  for (const step of plan.steps.filter(step => step.object)) {
+    const row = { warnings: [] };
+    const earlier = plan.steps.slice(0, plan.steps.indexOf(step)).filter(step => step.object);
+    await tryOut(step, plan, earlier, row).catch(error => Object.assign(row, { verb: 'refused', error: error.message }));
+    rows.push({ name: nameOf(step.object), ...row });
+  }
+  return rows;
+}
+
+async function tryOut(step, plan, earlier, row) {
+  const { action, object } = step;
+  const path = await place(step, plan);
+  if (action === 'delete') return Object.assign(row, { verb: 'delete' });
+  const current = path && (await readIfThere(path));
+  const has = fits => earlier.some(other => fits(other.object, other.action));
+  if (!path && !has(({ kind, spec }) => kind === DEFINITION && spec?.names?.kind === object.kind)) {
+    throw new Error(`The cluster has no kind ${object.kind} in ${object.apiVersion}. Check both, or add its definition.`);
+  }
+  const { namespace } = object.metadata;
+  const isReplaced = has((other, action) => action === 'delete' && nameOf(other) === nameOf(object));
+  const lacksNamespace =
+    has(({ kind, metadata }) => kind === 'Namespace' && metadata.name === namespace) &&
+    !(await readIfThere(objectPath({ version: 'v1', plural: 'namespaces' }, { name: namespace })));
+  // The cluster cannot try what rests on an earlier step.
+  row.isUntried = !path || isReplaced || lacksNamespace;
+  const onwarning = text => row.warnings.push(text);
+  const result = row.isUntried ? object : await send(path, step, plan.manager, { onwarning }, true);
+  const before = current && !isReplaced ? editable(current) : undefined;
+  // A new object is shown as it was written: the defaults would bury that.
+  row.lines = compare(...(await print(before, before ? editable(result) : object)));
+  if (!before) row.verb = 'create';
+  else row.verb = row.lines.some(([sign]) => sign !== ' ') ? 'change' : 'unchanged';
+  return row;
+}
+
+/** Does all steps as one operation, and resolves to the warnings. Each step may be repeated. */
+export async function carryOut(plan) {
+  const warnings = [];
+  const options = { operation: newOperation(), onwarning: text => warnings.push(text) };
+  for (const [index, step] of plan.steps.entries()) {
+    try {
+      if (step.action === 'wait') await ended(step.path);
+      else await send(await served(step, plan), step, plan.manager, options);
+    } catch (error) {
+      if (step.action === 'delete' && error.status === NOT_FOUND) continue;
+      const done = index > 0 ? '\nWhat came before it is done. Deploy again, or undo that in History.' : '';
+      throw new Error(`${step.object ? `${nameOf(step.object)}: ` : ''}${error.message}${done}`);
+    }
+  }
+  return warnings;
+}
+
+async function served(step, plan) {
+  for (let looks = 0; looks < KIND_LOOKS_LIMIT; looks++, await sleep(LOOK_MS)) {
+    const path = await place(step, plan);
+    if (path) return path;
+  }
+  throw new Error(`The cluster does not serve ${step.object.kind} in ${step.object.apiVersion}.`);
+}
+
+async function ended(path) {
+  for (let looks = 0; looks < END_LOOKS_LIMIT; looks++, await sleep(LOOK_MS)) {
+    const { items } = await read(path);
+    if (items.every(({ status }) => ['Succeeded', 'Failed'].includes(status.phase))) return;
+  }
+  throw new Error('The old pods have not ended.');
+}

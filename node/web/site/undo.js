@@ -1,0 +1,87 @@
+// Shows what an operation changed, and takes it back after a preview.
+
+import { request } from './api.js';
+import { ask, tell } from './dialogs.js';
+import { h } from './dom.js';
+import { may } from './facts.js';
+import { resourceOfKind } from './kinds.js';
+import { notes } from './parts.js';
+import { count, named, shortened } from './words.js';
+
+/** An undo may wait for a volume's data, up to the API's own limit. */
+const UNDO_TIMEOUT_MS = 70_000;
+/** How many objects, fields of each, and characters of a value are shown. */
+const CHANGES_LIMIT = 50;
+const FIELDS_LIMIT = 30;
+const VALUE_CHARS_LIMIT = 400;
+/** Of how many kinds and namespaces the rights are asked before an undo is offered. The API checks the others. */
+const RIGHTS_LIMIT = 8;
+/** The right that it takes to reverse a change. */
+const REVERSED_BY = { created: 'delete', changed: 'update', deleted: 'create' };
+const TO_DO = { created: 'Creates', changed: 'Changes', deleted: 'Deletes' };
+const DONE = { created: 'Created', changed: 'Changed', deleted: 'Deleted' };
+
+let isUndoing = false;
+
+export function mayUndo(changes) {
+  const distinct = Map.groupBy(changes, ({ action, kind, namespace }) => `${action} ${kind} ${namespace}`);
+  const rights = [...distinct.values()].slice(0, RIGHTS_LIMIT).map(([{ action, kind, namespace }]) => {
+    const resource = resourceOfKind(kind);
+    // A custom kind may have gone with its definition, which the same undo brings back.
+    return resource ? may(REVERSED_BY[action], resource, namespace ?? '') : null;
+  });
+  return rights.includes(true) && rights.every(right => right || right === null);
+}
+
+/** Objects with their changed fields. */
+export function changeList(changes, verbs = DONE) {
+  const value = (tag, sign, text) =>
+    typeof text === 'string' && h(tag, {}, `${sign} ${shortened(text, VALUE_CHARS_LIMIT)}`);
+  const field = ({ path, from, to }) => [h('span', {}, path), value('del', '-', from), value('ins', '+', to)];
+  const rest = (all, limit, noun) => all.length > limit && `and ${count(all.length - limit, `more ${noun}`)}`;
+  const row = change => {
+    const fields = change.fields ?? [];
+    const lines = [fields.slice(0, FIELDS_LIMIT).map(field), rest(fields, FIELDS_LIMIT, 'field')];
+    const title = [`${verbs[change.action]} `, h('b', {}, named(change))];
+    return h('li', {}, title, fields.length > 0 && h('pre.diff', {}, lines));
+  };
+  const more = rest(changes, CHANGES_LIMIT, 'object');
+  return h('ul.changes', {}, changes.slice(0, CHANGES_LIMIT).map(row), more && h('li.soft', {}, more));
+}
+
+const post = body => request('/skein/v1/undo', { method: 'POST', body, timeoutMs: UNDO_TIMEOUT_MS });
+
+export async function undo(id) {
+  if (isUndoing) return;
+  isUndoing = true;
+  try {
+    const agreed = await agree(await post({ id, dryRun: true }));
+    if (!agreed) return;
+    tell('Undoing…', { stays: true });
+    const { done, missing, warnings } = await post({ id, ...agreed });
+    if (!done) throw new Error(['Nothing was undone.', ...missing].join(' '));
+    tell(['It is undone.', ...warnings].join(' '), { stays: warnings.length > 0 });
+  } catch (error) {
+    tell(error.message, { failed: true });
+  } finally {
+    isUndoing = false;
+  }
+}
+
+/** Resolves to the options of the undo, or to undefined if the user does not want it. */
+async function agree({ operation, steps, leftAlone, missing, warnings }) {
+  const partial = missing.length > 0;
+  const part = (title, texts, state) => texts.length > 0 && [h('h3', {}, title), notes(texts, state)];
+  const content = h(
+    'div.wide',
+    {},
+    part('Cannot be brought back', missing, 'bad'),
+    steps.length > 0 && [h('h3', {}, 'What it does'), changeList(steps, TO_DO)],
+    part('Changed since, and left alone', leftAlone, 'busy'),
+    notes(warnings),
+  );
+  const lines = [`${operation.summary}, by ${operation.user}.`, !steps.length && 'There is nothing left to undo.'];
+  const yes = steps.length > 0 && (partial ? 'Undo the rest' : 'Undo');
+  const harmful = partial || steps.some(({ action }) => action === 'deleted');
+  return (await ask({ title: 'Undo this?', lines, content, yes, harmful })) && { partial };
+}

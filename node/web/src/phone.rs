@@ -1,0 +1,52 @@
+//! Signing a phone in. `skein ui` asks for a code, shows it as a QR code, and the phone trades it for a token at any node.
+//!
+//! - The code is random, and only its hash is stored, as a key of a ConfigMap: reading that gives nothing.
+//! - The key's value is an *offer*, a signed token that names the user. Its audience is the hash and the end of the phone's
+//!   token, so the API does not take it, and whoever may write the ConfigMap can neither forge one nor move one to another code.
+//! - A code works once, since its key is removed by a conditional write before the token is made. The two sides of a
+//!   partition may each take it once.
+//! - The token is the asker's own, and ends no later than the credential that asked: a phone cannot prolong itself.
+
+use sha2::{Digest as _, Sha256};
+
+/// The page is at this name and `.local`.
+pub const LAN_NAME: &str = "skein";
+/// The namespace and name of the ConfigMap. Nodes announce [`LAN_NAME`] while it exists.
+pub const OFFERS: (&str, &str) = ("kube-system", "skein-phones");
+/// How long a code works, in seconds.
+pub const CODE_TTL_S: u64 = 10 * 60;
+/// The longest life of a phone's token, in seconds.
+pub const TOKEN_TTL_S: u64 = 30 * 24 * 3600;
+/// The most codes that wait at once. Each user has one at most.
+pub const MAX_OFFERS: usize = 64;
+
+/// The key under which a code's offer is stored.
+#[must_use]
+pub fn key(code: &str) -> String {
+    format!("{:x}", Sha256::digest(code))
+}
+
+/// The audience of an offer for a token that ends at `end_s`.
+#[must_use]
+pub fn audience(key: &str, end_s: u64) -> String {
+    format!("skein-phone:{key}:{end_s}")
+}
+
+/// When the offered token ends, if these are the audiences of an offer under this key.
+#[must_use]
+pub fn end_s(audiences: &[String], key: &str) -> Option<u64> {
+    let [audience] = audiences else { return None };
+    audience.strip_prefix("skein-phone:")?.strip_prefix(key)?.strip_prefix(':')?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offer_counts_only_under_its_own_key() {
+        let audiences = [audience(&key("a"), 77)];
+        assert_eq!((end_s(&audiences, &key("a")), end_s(&audiences, &key("b"))), (Some(77), None));
+        assert_eq!(end_s(&["https://kubernetes.default.svc.cluster.local".to_owned()], &key("a")), None);
+    }
+}
