@@ -18,7 +18,7 @@ const LOOKS = [[1280, 'light'], [390, 'dark'], [1280, 'dark'], [390, 'light']];
 let turn = 0;
 
 /** All looks in a long run. A short one has time for one on each page, and alternates between the first two. */
-const nextLooks = () => (Number(process.env.SKEIN_ROUNDS) > 1 ? LOOKS : [LOOKS[turn++ % 2]]);
+const nextLooks = own => (Number(process.env.SKEIN_ROUNDS) > 1 ? LOOKS : [own ?? LOOKS[turn++ % 2]]);
 
 export function launch() {
   const executablePath = process.env.PATH.split(delimiter).map(folder => join(folder, 'chromium')).find(existsSync);
@@ -41,12 +41,16 @@ async function inspect() {
 
 /** One user's browser. What is wrong without stopping a step is added to the set `problems`. */
 export class Visitor {
-  /** The HTTP status that the current step provokes, and that the console may therefore report. */
+  /** The HTTP status, or several, that the current step provokes, and that the console may therefore report. */
   expectedStatus;
+  /** If set, steps run in this look, and a short run checks no other. */
+  #ownLook;
 
   static async open(browser, link, outDir, problems) {
     const viewport = { width: 1280, height: HEIGHTS[1280] };
-    const context = await browser.newContext({ viewport, colorScheme: 'light', reducedMotion: 'reduce' });
+    // As a phone's user does, who accepts the cluster's own certificate.
+    const ignoreHTTPSErrors = link.startsWith('https:');
+    const context = await browser.newContext({ viewport, colorScheme: 'light', reducedMotion: 'reduce', ignoreHTTPSErrors });
     context.setDefaultTimeout(PATIENCE_MS);
     const page = await context.newPage();
     const visitor = Object.assign(new Visitor(), { page, origin: new URL(link).origin, outDir, problems });
@@ -59,7 +63,8 @@ export class Visitor {
     const { page, problems, origin } = this;
     page.on('pageerror', error => problems.add(`page error: ${error.stack}`));
     page.on('console', message => {
-      if (message.type() !== 'error' || message.text().includes(`status of ${this.expectedStatus} `)) return;
+      const isExpected = [this.expectedStatus].flat().some(status => message.text().includes(`status of ${status} `));
+      if (message.type() !== 'error' || isExpected) return;
       problems.add(`console: ${message.text()} (${message.location().url})`);
     });
     const checkOrigin = sent => {
@@ -113,13 +118,19 @@ export class Visitor {
     await this.seesNo('.loading');
     // Evaluating leaves the content security policy in force, which a script element would have to break.
     if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(`${axe.source}; undefined`);
-    for (const look of nextLooks()) {
+    for (const look of nextLooks(this.#ownLook)) {
       await this.#switchTo(look);
       const label = [name, ...look].join('-');
       for (const problem of await page.evaluate(inspect)) this.problems.add(`${label}: ${problem}`);
       await this.screenshot(label);
     }
-    await this.#switchTo(LOOKS[0]);
+    await this.#switchTo(this.#ownLook ?? LOOKS[0]);
+  }
+
+  /** Stays at a width, or with none goes back to taking turns. */
+  keepWidth(width) {
+    this.#ownLook = LOOKS.find(look => look[0] === width);
+    return this.#switchTo(this.#ownLook ?? LOOKS[0]);
   }
 
   async #switchTo([width, colorScheme]) {

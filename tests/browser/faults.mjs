@@ -61,6 +61,16 @@ export async function merges({ admin, api }) {
   await admin.seesNo('.trouble.split');
 }
 
+export async function mergeCard({ admin }) {
+  await admin.navigate('History');
+  await admin.sees('.merge', 'h1, h2 and h3', 'h4 and h5', 'banner', WRITTEN.h1.banner, WRITTEN.h5.banner);
+  for (const width of [390, 1280]) {
+    await admin.keepWidth(width);
+    await admin.look('merge-card');
+  }
+  await admin.keepWidth();
+}
+
 export async function silence({ admin, api }) {
   await admin.go('workload/Deployment/shop/web');
   await admin.sees('main button', 'Scale');

@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 
-import { until } from './lab.mjs';
+import { fault, until } from './lab.mjs';
 import { APPS, MARKUP } from './objects.mjs';
 
 /** The buttons that change nothing. */
-const HARMLESS = /^(Look from .+|Show \d+ more|Warnings|All)$/;
+const HARMLESS = /^(Look from .+|Show \d+ more|Warnings|All|Save logs)$/;
 
 /** Each page, and what shows that it is complete for a user who sees the namespace shop. */
 const PAGES = [
@@ -21,42 +21,93 @@ const PAGES = [
   ['', '.trouble', 'mailer'],
 ];
 
-/** Goes through all pages, and returns the buttons that would change something. */
-async function tour(visitor) {
+/** The pages on which others can deploy, edit and undo. */
+const WORK_PAGES = [
+  ['deploy', '.empty', 'You may not deploy'],
+  ['objects/Deployment', '.objects li', 'blog'],
+  ['object/Deployment/desk/blog', '.yaml', 'image: bb:1'],
+  ['object/Secret/desk/keys', '.empty', 'You may not'],
+  ['workload/Deployment/desk/blog', '.facts dd', 'Secret keys'],
+  ['history', '.timeline li', 'blog'],
+  ['trash', '.trash li', 'texts'],
+  ['volume/shop/uploads', '.graphs', 'Disk'],
+  ['machines', '.drill li', 'would stop'],
+];
+
+/** Goes through pages, and returns the buttons that would change something. `atEach` is awaited on each. */
+async function tour(visitor, pages = PAGES, atEach = undefined) {
   const { page } = visitor;
   // Buttons appear only after the API has answered for their rights.
   const reviews = new Set();
   page.on('request', sent => sent.url().includes('accessreviews') && reviews.add(sent));
   for (const end of ['requestfinished', 'requestfailed']) page.on(end, sent => reviews.delete(sent));
   const buttons = new Set();
-  for (const [path, selector, text] of PAGES) {
+  for (const [path, selector, text] of pages) {
     await visitor.go(path);
     await visitor.sees(selector, text);
     await until('all rights are known', () => reviews.size === 0);
     await page.evaluate(async () => (await import('./drawing.js')).draw());
-    for (const name of await visitor.find('main button').allTextContents()) buttons.add(name);
+    for (const name of await visitor.find('main button:not(.fold)').allTextContents()) buttons.add(name);
+    await atEach?.(path);
   }
   return [...buttons].filter(name => !HARMLESS.test(name)).sort();
 }
 
-export async function viewer({ visit, viewLink }) {
-  const visitor = await visit(viewLink);
+export async function viewer(test) {
+  const visitor = await test.visit(test.viewLink);
+  test.viewing = visitor;
   assert.deepEqual(await tour(visitor), []);
   await visitor.look('view');
   await visitor.go('workload/Deployment/shop/web');
   await visitor.sees('.top', 'Read-only');
-  await visitor.close();
+  await visitor.go('objects');
 }
 
 export async function namespaced({ visit, namespaceLink, api }) {
   const visitor = await visit(namespaceLink);
-  assert.deepEqual(await tour(visitor), ['Delete', 'Open terminal', 'Restart', 'Scale']);
+  assert.deepEqual(await tour(visitor), ['Change image', 'Delete', 'Open terminal', 'Restart', 'Scale']);
   await visitor.press('Restart', visitor.find('.trouble', 'mailer'));
   await visitor.answer('Restart');
   await visitor.sees('.note', 'mailer is restarting');
   const { spec } = await api.get(`${APPS}/deployments/mailer`);
   assert.ok(spec.template.metadata.annotations['kubectl.kubernetes.io/restartedAt']);
   await visitor.close();
+}
+
+/** The viewer's link works once, so this is the browser of the step `viewer`. */
+export async function viewerAtWork({ viewing }) {
+  for (const width of [1280, 390]) {
+    await viewing.keepWidth(width);
+    const look = path => viewing.look(`view-${path.split('/').slice(0, 2).join('-')}`);
+    assert.deepEqual(await tour(viewing, WORK_PAGES, look), []);
+  }
+  await viewing.close();
+}
+
+export async function phoneSignsIn(test) {
+  const phone = await test.visit(test.phoneLink);
+  test.phone = phone;
+  await phone.keepWidth(390);
+  await phone.sees('.leave');
+  await phone.sees('.machine', 'h2');
+  const { exp, iat } = JSON.parse(Buffer.from((await phone.key()).split('.')[1], 'base64url'));
+  assert.equal(exp - iat, 30 * 24 * 3600);
+  assert.deepEqual(await phone.page.context().cookies(), []);
+  await phone.go('objects');
+
+  const second = await test.visit(new URL('/ui/', test.phoneLink).href);
+  await second.sees('main', 'signed out', 'scan the code');
+  second.expectedStatus = 401;
+  await second.page.goto(test.phoneLink);
+  await second.sees('main', 'signed out', 'used before');
+  await second.close();
+}
+
+export async function phoneIsRevoked({ phone }) {
+  phone.expectedStatus = 401;
+  await fault('revoke admin');
+  await phone.sees('main', 'signed out', 'revoked');
+  await phone.close();
 }
 
 export async function signedOut({ visit, adminLink }) {

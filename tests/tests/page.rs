@@ -5,12 +5,15 @@ use std::cell::RefCell;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use skein_tests::cluster::Cluster;
 use skein_tests::daemon::{self, Start};
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::lab::Lab;
+use skein_tests::lan_name;
 use skein_tests::steps::{Steps, say};
+use skein_tests::wait::eventually;
 
 mod verbs;
 
@@ -20,6 +23,8 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/page.mjs");
 const MODULES: &str = "/usr/local/lib/skein/browser";
 /// How long the script may take, in seconds.
 const PATIENCE_S: &str = "900";
+/// How long the nodes may take to announce the page's name.
+const NAME_PATIENCE: Duration = Duration::from_secs(30);
 /// Each user, and the flags of their kubeconfig.
 const USERS: [(&str, &[&str]); 3] = [
     ("admin", &[]),
@@ -49,11 +54,22 @@ fn skein(cluster: &Cluster, user: &str) -> Outcome<Command> {
     Ok(skein)
 }
 
-/// Starts `skein ui`, which ends with the lab, and returns its link.
-fn link(cluster: &Cluster, user: &str) -> Outcome<String> {
+/// Starts `skein ui`, which ends with the lab, and returns its link and, by address, that for a phone.
+fn links(cluster: &Cluster, user: &str) -> Outcome<(String, String)> {
     let mut ui = skein(cluster, user)?.args(["ui", "--no-browser"]).stdout(Stdio::piped()).spawn()?;
-    let link = ui.stdout.take().and_then(|out| BufReader::new(out).lines().next());
-    Ok(link.ok_or_else(|| Failure::new("skein ui printed no link"))??)
+    let out = ui.stdout.take().ok_or_else(|| Failure::new("skein ui has no pipe"))?;
+    let mut printed: Vec<String> = Vec::new();
+    for line in BufReader::new(out).lines() {
+        let line = line?;
+        ensure(!line.starts_with("A phone cannot"), || line.clone())?;
+        if let Some(phone) = line.strip_prefix("If it does not find that name: ") {
+            let is_named = printed.iter().any(|line| line.starts_with("https://skein.local:"));
+            ensure(is_named, || format!("skein ui printed no link to skein.local: {printed:?}"))?;
+            return Ok((printed.remove(0), phone.to_owned()));
+        }
+        printed.push(line);
+    }
+    Err(Failure::new(format!("skein ui printed no links: {printed:?}")))
 }
 
 fn browse(cluster: &mut Cluster) -> Outcome<String> {
@@ -63,9 +79,13 @@ fn browse(cluster: &mut Cluster) -> Outcome<String> {
     std::fs::create_dir_all(&screenshots)?;
     let mut node = laptop.netns.command("timeout");
     node.args([PATIENCE_S, "node", SCRIPT]).arg(screenshots).env("SKEIN_BROWSER_MODULES", MODULES);
-    for (user, _) in USERS {
-        node.arg(link(cluster, user)?);
-    }
+    let links = USERS.iter().map(|(user, _)| links(cluster, user)).collect::<Outcome<Vec<_>>>()?;
+    node.args(links.iter().map(|(link, _)| link)).arg(&links[0].1);
+    let host = cluster.lab().host(1);
+    eventually("skein.local leads to h1", NAME_PATIENCE, || {
+        let found = lan_name::find(&laptop.netns, "skein.local")?;
+        ensure(found.iter().any(|address| *address == host.address()), || format!("it leads to {found:?}"))
+    })?;
     let mut node = node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let (mut answers, asked) =
         node.stdin.take().zip(node.stdout.take()).ok_or_else(|| Failure::new("node has no pipes"))?;
@@ -75,6 +95,7 @@ fn browse(cluster: &mut Cluster) -> Outcome<String> {
             "@heal" => cluster.lab().heal_all()?,
             "@stop h1" => cluster.daemon(1).stop()?,
             "@start h1" => drop(cluster.start_again(1)?),
+            "@revoke admin" => drop(Start::on(cluster.lab().host(1)).skein_output(&["revoke", "admin"])?),
             report => {
                 say(&format!("   {report}"));
                 continue;
