@@ -317,6 +317,9 @@ impl Shell {
             line.entry().mark_health_check();
             return Ok(answer);
         }
+        if page::is_sign_in(&request) {
+            return Box::pin(page::sign_in(self, origin, request.into_body())).await;
+        }
         let audiences = registry::audiences(request.uri().path());
         let (user, credential) = self.user(origin, certificate, request.headers(), audiences).await?;
         // Recorded first, so that a refused impersonation is still attributed.
@@ -346,6 +349,9 @@ impl Shell {
             self.backend.measure(&self.metrics).await;
             let text = self.metrics.render();
             return Ok(super::answer::bytes_answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text));
+        }
+        if call.path().starts_with(page::ROUTES) {
+            return Box::pin(page::serve(self, &call)).await;
         }
         if call.path().starts_with("/skein/") {
             return admin::serve(self, &call).await;

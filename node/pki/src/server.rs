@@ -65,7 +65,7 @@ struct ServerCertificate {
 }
 
 impl ServerIdentity {
-    /// A certificate for `names` and `addresses`, for localhost, and for the API's in-cluster names.
+    /// A certificate for `names` and `addresses`, for localhost, the page's name on the LAN, and the API's in-cluster names.
     ///
     /// # Errors
     /// When the secrets cannot sign one.
@@ -75,7 +75,7 @@ impl ServerIdentity {
         addresses: impl IntoIterator<Item = IpAddr>,
     ) -> Result<Self, PkiError> {
         let local = [IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])];
-        let common = std::iter::once("localhost").chain(API_NAMES).map(str::to_owned);
+        let common = ["localhost", "skein.local"].into_iter().chain(API_NAMES).map(str::to_owned);
         let names = common.chain(names).take(MAX_SUBJECT_NAMES).collect();
         let addresses = local.into_iter().chain(addresses.into_iter().map(|a| a.to_canonical()));
         let addresses = addresses.filter(|a| !a.is_unspecified()).take(MAX_SUBJECT_NAMES).collect();

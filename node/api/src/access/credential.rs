@@ -82,7 +82,7 @@ impl Credential {
         })
     }
 
-    fn epoch(&self) -> Option<&EpochId> {
+    pub(crate) fn epoch(&self) -> Option<&EpochId> {
         match self {
             Credential::Socket => None,
             Credential::Certificate(ClientCertificate { epoch, .. })
