@@ -13,8 +13,8 @@ use crate::units;
 
 pub(crate) mod backup;
 pub(crate) mod compose;
-pub(crate) mod history;
 pub(crate) mod drill;
+pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod look;
 pub(crate) mod notify;

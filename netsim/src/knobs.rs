@@ -65,6 +65,8 @@ pub struct Knobs {
     /// The mean time between what users of custom objects do, in milliseconds; 0: there are none. No seed draws it. It needs
     /// `upgrades=false`.
     pub custom_every_ms: u64,
+    /// Of a thousand actions of users, how many an undo follows; 0: their writes name no operation. No seed draws it.
+    pub undo_permille: u64,
     /// After how many changes nodes compact an object.
     pub compact_after: usize,
     /// After how many deletions a leader writes a floor, while Deployments keep no old ReplicaSets; 0: both as in a daemon.
@@ -253,6 +255,7 @@ impl Knobs {
             kinds: Kinds::All,
             volumes: true,
             custom_every_ms: 0,
+            undo_permille: 0,
             compact_after: COMPACT_AFTER[rng.random_range(0..COMPACT_AFTER.len())],
             fold_after: rng.random_range(0..3),
             burst_permille: 100,

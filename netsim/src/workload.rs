@@ -4,6 +4,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use skein_core::node::Input;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Operation, Scalar};
+use skein_history::Session;
 use skein_model::request::{Durability, RequestId, WriteOp, WriteRequest};
 
 use crate::world::{Event, World};
@@ -13,6 +14,7 @@ pub mod custom;
 pub mod kinds;
 mod manifests;
 mod services;
+mod undo;
 pub mod volumes;
 
 pub use candidates::{LOCK_KIND, compete};
@@ -63,6 +65,7 @@ impl Workload {
         if world.chance.users.random_ratio(1, RACE_EVERY) {
             race(world, peer);
         }
+        undo::act(world, peer);
         if world.knobs.networks {
             services::act(world, peer);
         }
@@ -110,13 +113,16 @@ fn request(world: &mut World, peer: usize, op: WriteOp) -> (RequestId, WriteRequ
     let id = world.workload.next;
     world.trace.line(world.now_us, format_args!("h{peer} request {id}: {}", describe(&op)));
     world.oracle.asked(id, peer, op.clone(), world.now_us);
+    // What is requested of one peer in one instant is one operation.
+    let node = world.hosts[peer].keys.node_id();
+    let session = (world.knobs.undo_permille > 0).then(|| Session::new(&format!("{peer} {}", world.now_us), &node));
     let request = WriteRequest {
         op,
         durability: Durability::One,
         user: "user".into(),
         manager: "netsim".into(),
         operation: Operation::Update,
-        request_id: id.to_string(),
+        request_id: session.map_or_else(|| id.to_string(), |session| format!("{id}\t{session}")),
     };
     (id, request)
 }

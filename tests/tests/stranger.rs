@@ -26,7 +26,7 @@ const LISTEN: Duration = Duration::from_millis(700);
 /// The paths that are open to unauthenticated clients.
 const OPEN: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 
-const URLS: [&str; 42] = [
+const URLS: [&str; 51] = [
     "/",
     "/api",
     "/apis",
@@ -48,6 +48,15 @@ const URLS: [&str; 42] = [
     "/api/v1/namespaces/default/pods/canary-7f3a91c2/log?follow=true",
     "/api/v1/namespaces/default/pods/canary-7f3a91c2/exec?command=id",
     "/api/v1/events",
+    "/skein/v1/history",
+    "/skein/v1/blame",
+    "/skein/v1/diff?since=60",
+    "/skein/v1/trash",
+    "/skein/v1/undo",
+    "/skein/v1/empty-trash",
+    "/skein/v1/drill",
+    "/skein/v1/sync",
+    "/skein/v1/graphs",
     "/api/v1/services",
     "/api/v1/secrets",
     "/apis/apps/v1/deployments",

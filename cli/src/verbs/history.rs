@@ -191,7 +191,7 @@ pub(super) async fn trash(client: Client, flags: TrashFlags) -> Result<(), Failu
         let data = it.data.map(|data| {
             format!("{} of data on {}, for {}", size(data.bytes), data.machines.join(", "), left(data.until_ms))
         });
-        let (note, bytes) = (it.missing.or(data).unwrap_or_else(String::new), size(it.bytes as u64));
+        let (note, bytes) = (it.missing.or(data).unwrap_or_default(), size(it.bytes as u64));
         vec![
             it.about.to_string(),
             it.operation,

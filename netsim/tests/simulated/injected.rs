@@ -253,7 +253,7 @@ const INJECTED: [Injected; 45] = [
         checks: &["laptops"],
         seed: 0,
     },
-    Injected { bug: Bug::SettlesSilently, knobs: &CUSTOM, checks: &["custom_edits"], seed: 0 },
+    Injected { bug: Bug::SettlesSilently, knobs: &CUSTOM, checks: &["custom_edits"], seed: 2 },
     Injected { bug: Bug::MergeSkipsAdmission, knobs: &CUSTOM, checks: &["custom_shown"], seed: 0 },
 ];
 

@@ -16,4 +16,5 @@ mod sites;
 mod story;
 mod sweep;
 mod tool;
+mod undo;
 mod workloads;

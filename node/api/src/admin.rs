@@ -113,7 +113,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     if !(private || is_open || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "devices")) {
         return Err(Status::no_such_resource());
     }
-    if !is_open && !(verb == "why" && may_get_explained(shell, call).await?) {
+    if !(is_open || verb == "why" && may_get_explained(shell, call).await?) {
         access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
     }
     if call.method != expected {

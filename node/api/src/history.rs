@@ -15,7 +15,7 @@ use skein_kube::time::rfc3339;
 use skein_model::custom::DEFINITION_KIND;
 use skein_values::json::elements;
 
-use super::access::{self, known::Known};
+use super::access::{self, known::RbacSnapshot};
 use super::answer::{Answer, json_answer};
 use super::custom::catalog;
 use super::dial::text;
@@ -75,7 +75,7 @@ fn since_ms(query: &Query) -> Result<Option<u64>, Status> {
 struct View {
     history: History,
     warnings: Vec<String>,
-    known: Arc<Known>,
+    known: Arc<RbacSnapshot>,
     user: User,
     namespace: Option<String>,
     object: Option<(Kind, String)>,
@@ -158,9 +158,9 @@ impl View {
         let line = |event: &serde_json::Value| {
             let [kind, namespace, name] = ["kind", "namespace", "name"].map(|it| text(&event["involvedObject"][it]));
             let own = Name { kind: EVENTS.kind(), namespace: String::new(), name: String::new() };
-            let time_ms = skein_values::time::parse(text(&event["firstTimestamp"]))?;
+            let time_ms = skein_values::time::parse_rfc3339(text(&event["firstTimestamp"]))?;
             let line = format!("{kind} {namespace}/{name}: {}", text(&event["message"]));
-            self.allows("list", &own, namespace).then_some((u64::try_from(time_ms).ok()?, line))
+            self.allows("list", &own, namespace).then_some((time_ms, line))
         };
         Ok(events.iter().filter(|it| it.value["reason"] == "RanTwice").filter_map(|it| line(&it.value)).collect())
     }

@@ -40,6 +40,9 @@ const HORIZON_ROW: &[u8] = b" horizon";
 const CUTS_ROW: &[u8] = b" cuts";
 const CHECK_BYTES: usize = 8;
 
+/// A key and a value of [`TABLE`].
+pub type Row = (Vec<u8>, Vec<u8>);
+
 /// External values by their ids.
 pub(crate) type Values = BTreeMap<BlobId, Arc<str>>;
 
@@ -159,7 +162,7 @@ pub struct Trash {
 
 impl Trash {
     /// Loads the rows of [`TABLE`], as keys and values. Also returns the corrupt ones, which it removes.
-    pub fn restore(rows: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> (Self, Vec<(Vec<u8>, Vec<u8>)>) {
+    pub fn restore(rows: impl IntoIterator<Item = Row>) -> (Self, Vec<Row>) {
         let (mut trash, mut corrupt) = (Trash::default(), Vec::new());
         for (key, value) in rows {
             let read = match &key[..] {

@@ -20,7 +20,6 @@ use skein_kube::time::rfc3339;
 use skein_model::custom::{self as stored, StoreError, Stored};
 use skein_model::release::THIRD_RELEASE;
 use skein_model::request::{WriteError, WriteOp, WriteReply};
-use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
 use super::Request;
@@ -279,14 +278,11 @@ impl Request<'_> {
             if !reply.changed {
                 return None;
             }
-            loop {
-                match changes.recv().await {
-                    Ok(batch) => match batch.iter().find(|change| change.object == *object) {
-                        Some(change) if change.new.as_ref().is_some_and(is_newer) => return change.new.clone(),
-                        Some(change) if change.new.is_none() && change.old.as_ref().is_some_and(is_newer) => break,
-                        _ => {}
-                    },
-                    Err(RecvError::Lagged(_) | RecvError::Closed) => break,
+            while let Ok(batch) = changes.recv().await {
+                match batch.iter().find(|change| change.object == *object) {
+                    Some(change) if change.new.as_ref().is_some_and(is_newer) => return change.new.clone(),
+                    Some(change) if change.new.is_none() && change.old.as_ref().is_some_and(is_newer) => break,
+                    _ => {}
                 }
             }
             None

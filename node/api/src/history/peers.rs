@@ -76,5 +76,5 @@ pub(super) async fn read(shell: &Shell) -> Result<(History, Vec<String>), Status
     }
     warnings.extend(snapshot.why_no_trash().map(str::to_owned));
     let history = tokio::task::spawn_blocking(|| History::new(snapshot)).await;
-    Ok((history.map_err(|error| Status::internal(error.to_string()))?, warnings))
+    Ok((history.map_err(|error| Status::internal(&error.to_string()))?, warnings))
 }

@@ -73,8 +73,8 @@ pub(super) async fn send(
     body: &Value,
 ) -> Result<Value, Status> {
     let (head, body) = Box::pin(routes::serve(shell, as_caller(call, method, path, body)?)).await?.into_parts();
-    let bytes = body.collect().await.map_err(|error| Status::internal(error.to_string()))?.to_bytes();
-    let answer: Value = serde_json::from_slice(&bytes).map_err(|error| Status::internal(error.to_string()))?;
+    let bytes = body.collect().await.map_err(|error| Status::internal(&error.to_string()))?.to_bytes();
+    let answer: Value = serde_json::from_slice(&bytes).map_err(|error| Status::internal(&error.to_string()))?;
     // A refusal that carries a warning comes as a response.
     let refusal = || Status::new(head.status.as_u16(), "Invalid", crate::dial::text(&answer["message"]).to_owned());
     if head.status.is_success() { Ok(answer) } else { Err(refusal()) }

@@ -41,7 +41,7 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Undone, Sta
     let session = Session::new(&hex::encode(random_bytes::<16>()?), &shell.backend.me());
     let undo = Undo { shell: shell.clone(), call: as_caller(call, Method::POST, "/", &Value::Null)?, request, session };
     let work: BoxFuture<'static, _> = Box::pin(undo.run());
-    tokio::spawn(work).await.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+    tokio::spawn(work).await.unwrap_or_else(|error| Err(Status::internal(&error.to_string())))
 }
 
 struct Undo {

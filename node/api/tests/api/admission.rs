@@ -28,7 +28,8 @@ async fn a_webhook_of_an_earlier_release_refuses_nothing_until_it_is_changed() {
     world.fake.put("ValidatingWebhookConfiguration.admissionregistration.k8s.io", "", "guard", &stored);
     let got = world.request("POST", MAPS).json(&named("a")).send().await;
     assert_eq!(got.status, 201, "{}", got.text);
-    assert!(got.headers["warning"].to_str().unwrap().contains("kubectl annotate"));
+    let warnings: Vec<_> = got.headers.get_all("warning").iter().map(|it| it.to_str().unwrap()).collect();
+    assert!(warnings.iter().any(|warning| warning.contains("kubectl annotate")), "{warnings:?}");
     let (path, label) = (format!("{CONFIGURATIONS}/guard"), json!({"metadata": {"labels": {"a": "b"}}}));
     assert_eq!(world.request("PATCH", &path).patch("merge-patch+json", &label).send().await.status, 200);
     let got = world.request("POST", MAPS).json(&named("b")).send().await;

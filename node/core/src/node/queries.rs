@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skein_crdt_state::{Layout, Store};
 use skein_election::Leadership;
 use skein_gossip::NodeId;
-use skein_model::custom::Stored;
+use skein_model::custom::{Stored, is_unsettled};
 use skein_model::status::NodeStatus;
 
 use super::Node;
@@ -42,9 +42,12 @@ impl Node {
     #[must_use]
     pub fn unsettled(&self) -> Vec<Stored> {
         let quorum = Quorum { me: self.me, store: &self.store, peers: &self.peers, election: &self.election };
-        let own =
-            self.projection.unsettled().filter(|key| quorum.coordinators(&key.name_key()).next() == Some(self.me));
-        own.filter_map(|key| self.store.object(key)).map(|object| Stored::of(&self.store, object)).collect()
+        // Only a node that serves the API keeps an index.
+        let scanned = (!self.config.serves_api).then(|| self.store.objects().filter(|object| is_unsettled(object)));
+        let all =
+            self.projection.unsettled().filter_map(|key| self.store.object(key)).chain(scanned.into_iter().flatten());
+        let own = all.filter(|object| quorum.coordinators(&object.key().name_key()).next() == Some(self.me));
+        own.map(|object| Stored::of(&self.store, object)).collect()
     }
 
     /// The names of the members that run an earlier release than this node.

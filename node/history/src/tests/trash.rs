@@ -1,0 +1,77 @@
+//! The trash's bounds, its disk, and what peers add.
+
+use super::*;
+use crate::trash::MAX_BYTES;
+
+fn with_deleted_values() -> ([Machine; 2], String) {
+    let [mut a, mut b] = Machine::pair();
+    a.put("Secret/shop/key", &json!({"data": {"password": "very-secret"}}));
+    a.put("ConfigMap/shop/long", &json!({"data": {"text": "x".repeat(40_000)}}));
+    a.sync(&mut b);
+    let id = a.begin("ann");
+    a.delete(&name("Namespace/shop"));
+    ([a, b], id)
+}
+
+fn rows(trash: &mut Trash) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let last: BTreeMap<_, _> = trash.drain_records(true).into_iter().map(|it| (it.key, it.value)).collect();
+    last.into_iter().filter_map(|(key, value)| Some((key.to_vec(), value?.to_vec()))).collect()
+}
+
+#[test]
+fn it_survives_a_restart_with_its_values_sealed_and_names_a_corrupt_row() {
+    let ([mut machine, _], id) = with_deleted_values();
+    let mut rows = rows(&mut machine.trash);
+    assert!(rows.iter().all(|(_, value)| !value.windows(11).any(|found| found == b"very-secret")));
+    machine.trash = Trash::restore(rows.clone()).0;
+    machine.undo(&id);
+    assert_eq!(machine.get(&name("Secret/shop/key")).unwrap()["data"]["password"], "very-secret");
+    rows[0].1[9] ^= 1;
+    assert_eq!(Trash::restore(rows).1.len(), 1);
+}
+
+#[test]
+fn a_rotation_drops_deleted_secrets_also_on_a_node_that_learns_of_the_deletion_afterwards() {
+    let ([mut a, mut b], id) = with_deleted_values();
+    let (mut keys, epoch) = (keyring(), EpochId([2; 16]));
+    keys.insert(epoch, DataKey::new([2; 32])).unwrap();
+    [&mut a, &mut b].into_iter().for_each(|machine| machine.store.hold_keys(machine.now, keys.clone()));
+    assert_eq!(a.trash.secret_epochs().count(), 1);
+    b.store.receive(a.now, &a.store.rotate(a.now, epoch, 0).unwrap());
+    a.trash.rotate(&a.store);
+    a.sync(&mut b);
+    assert_eq!(a.trash.secret_epochs().chain(b.trash.secret_epochs()).count(), 0);
+    let plan = plan_in(&b.history_with(&a), &id);
+    assert!(plan.missing.len() == 1 && plan.missing[0].starts_with("Secret shop/key"), "{:?}", plan.missing);
+    assert_eq!(a.plan(&id).steps.len(), 2, "the long ConfigMap is sealed again");
+}
+
+#[test]
+fn a_node_that_was_away_gets_the_last_state_and_the_user_from_a_peer() {
+    let [mut a, mut b] = Machine::pair();
+    a.put("ConfigMap/shop/old", &json!({"data": {"gone": "1", "changed": "1"}}));
+    a.sync(&mut b);
+    a.put("ConfigMap/shop/old", &json!({"data": {"changed": "2"}}));
+    a.put("ConfigMap/shop/new", &json!({"data": {"a": "1"}}));
+    let (before, id) = (a.all(), a.begin("ann"));
+    a.delete(&name("Namespace/shop"));
+    a.sync(&mut b);
+    b.make(&plan_in(&b.history_with(&a), &id), usize::MAX);
+    assert_eq!(b.all(), before);
+}
+
+#[test]
+fn it_keeps_within_its_size_and_its_time_and_an_undo_of_a_part_says_so() {
+    let mut machine = Machine::alone();
+    (0..70).for_each(|n| machine.put(&format!("Secret/shop/s{n}"), &json!({"data": {"a": "x".repeat(1 << 20)}})));
+    let id = machine.begin("ann");
+    (0..70).for_each(|n| machine.delete(&name(&format!("Secret/shop/s{n}"))));
+    let bytes: usize = machine.trash.entries().map(|entry| entry.bytes()).sum();
+    assert!((MAX_BYTES - (2 << 20)..=MAX_BYTES).contains(&bytes));
+    assert_eq!(machine.plan(&id).missing, ["the trash has already dropped a part of what was deleted then"]);
+    let expiry_ms = machine.trash.next_expiry_ms(POLICY).unwrap();
+    machine.trash.expire(POLICY, expiry_ms - 1);
+    assert!(machine.trash.entries().count() > 60);
+    machine.trash.expire(POLICY, expiry_ms);
+    assert_eq!(rows(&mut machine.trash).len(), 1, "only the time of the last entry stays on disk");
+}

@@ -1,0 +1,120 @@
+//! What an undo puts back, leaves alone and misses.
+
+use super::*;
+
+const WEB: &str = "Deployment.apps/shop/web";
+
+fn steps(plan: &Plan) -> Vec<String> {
+    plan.steps.iter().map(|step| format!("{:?} {}", step.action, step.name)).collect()
+}
+
+/// A shop whose Secret a workload owns, and the operation that deleted it.
+fn deleted_shop() -> (Machine, String) {
+    let mut machine = Machine::alone();
+    machine.begin("ann");
+    machine.put(WEB, &json!({"spec": {"replicas": 2}}));
+    let metadata = json!({"ownerReferences": [{"name": "web", "uid": machine.uid(&name(WEB))}]});
+    machine.put("Secret/shop/key", &json!({"metadata": metadata, "data": {"password": "hush"}}));
+    machine.begin("system:leader");
+    machine.put("PersistentVolumeClaim/shop/data", &json!({"spec": {"size": 1}}));
+    machine.put("Job.batch/shop/of-a-cron-job", &json!({"spec": {"size": 1}}));
+    let id = machine.begin("bob");
+    machine.delete(&name("Namespace/shop"));
+    (machine, id)
+}
+
+#[test]
+fn secrets_and_claims_return_before_workloads_and_what_skein_made_does_not() {
+    let (machine, id) = deleted_shop();
+    let expected = ["Namespace shop", "Secret shop/key", "PersistentVolumeClaim shop/data", "Deployment shop/web"];
+    assert_eq!(steps(&machine.plan(&id)), expected.map(|name| format!("Create {name}")));
+    let history = machine.history();
+    let item = history.item(history.operations().last().unwrap(), &|_| true).unwrap();
+    assert_eq!((&*item.user, &*item.machine, &*item.summary), ("bob", "a", "deleted Namespace shop, and 3 more"));
+    assert!(!format!("{item:?}").contains("hush"));
+}
+
+#[test]
+fn an_undo_that_is_interrupted_anywhere_can_be_repeated_and_ends_with_the_owners_new_uid() {
+    for made in 0..=4 {
+        let (mut machine, id) = deleted_shop();
+        machine.make(&machine.plan(&id), made);
+        let plan = machine.undo(&id);
+        assert!(plan.missing.is_empty() && plan.left_alone.is_empty(), "{plan:?}");
+        let secret = machine.get(&name("Secret/shop/key")).unwrap();
+        assert_eq!(secret["metadata"]["ownerReferences"][0]["uid"], machine.uid(&name(WEB)).unwrap());
+        assert_eq!(secret["data"]["password"], "hush");
+        assert_eq!(steps(&machine.plan(&id)), [""; 0]);
+    }
+}
+
+#[test]
+fn an_undo_can_be_undone() {
+    let (mut machine, id) = deleted_shop();
+    let undo = machine.make(&machine.plan(&id), usize::MAX);
+    machine.undo(&undo);
+    assert_eq!(machine.all(), BTreeMap::new());
+}
+
+#[test]
+fn what_the_collector_deleted_returns_with_its_owner() {
+    let (mut machine, id) = deleted_shop();
+    machine.undo(&id);
+    let id = machine.begin("ann");
+    machine.delete(&name(WEB));
+    assert_eq!(steps(&machine.plan(&id)), ["Change Secret shop/key", "Create Deployment shop/web"]);
+    machine.begin("system:leader");
+    machine.store.delete(machine.now, &machine.key(&name("Secret/shop/key")).unwrap());
+    machine.fill_trash();
+    assert_eq!(steps(&machine.plan(&id)), ["Create Secret shop/key", "Create Deployment shop/web"]);
+}
+
+#[test]
+fn what_was_changed_since_is_left_alone_and_named() {
+    let mut machine = Machine::alone();
+    let created = machine.begin("ann");
+    machine.put("Namespace/lab", &json!({"spec": {"a": 1}}));
+    machine.put(WEB, &json!({"spec": {"replicas": 1, "image": "v1"}}));
+    let applied = machine.begin("ann");
+    machine.put(WEB, &json!({"spec": {"replicas": 2, "image": "v2", "env": [{"name": "a", "value": 1}]}}));
+    machine.begin("bob");
+    machine.patch(&name(WEB), &json!({"spec": {"replicas": 3, "env": [{"name": "a", "value": 1, "more": 2}]}}));
+    machine.put("ConfigMap/lab/bobs", &json!({"data": {"a": "b"}}));
+    let plan = machine.undo(&applied);
+    assert_eq!(plan.left_alone, [r#"Deployment shop/web: spec.replicas, spec.env[name="a"] was changed since"#]);
+    let spec = json!({"replicas": 3, "image": "v1", "env": [{"name": "a", "value": 1, "more": 2}]});
+    assert_eq!(machine.get(&name(WEB)).unwrap()["spec"], spec);
+    let plan = machine.plan(&created);
+    assert!(plan.steps.is_empty());
+    assert_eq!(plan.left_alone[1], "Namespace lab is not deleted: it holds ConfigMap lab/bobs");
+}
+
+#[test]
+fn a_replaced_secret_and_a_revocation_are_missing() {
+    let mut machine = Machine::alone();
+    machine.put("Namespace/kube-system", &json!({"spec": {"a": 1}}));
+    machine.put("Secret/shop/key", &json!({"data": {"password": "old"}}));
+    let id = machine.begin("ann");
+    machine.put("Secret/shop/key", &json!({"data": {"password": "new"}}));
+    machine.put("ConfigMap/kube-system/skein-revoked", &json!({"data": {"bob": "1"}}));
+    let plan = machine.plan(&id);
+    let expected = [
+        "ConfigMap kube-system/skein-revoked cannot be undone: a revocation is final",
+        "Secret shop/key: the replaced value of data.password is not kept",
+    ];
+    assert!(plan.steps.is_empty() && plan.missing == expected, "{plan:?}");
+}
+
+#[test]
+fn blame_and_diff_name_each_field_of_a_custom_object() {
+    let (mut machine, widget) = (Machine::alone(), name("widgets.example.com/shop/w"));
+    machine.write(&widget, &json!({"apiVersion": "v1", "spec": {"a": 1, "b": 1, "long": "x".repeat(5000)}}));
+    machine.begin("bob");
+    machine.patch(&widget, &json!({"spec": {"b": 2}}));
+    let history = machine.history();
+    let blame = history.blame(history.current(&widget).unwrap());
+    let users: Vec<_> = blame.iter().map(|line| (&*line.path, &*line.user)).collect();
+    assert_eq!(users, [("apiVersion", "ann"), ("spec.a", "ann"), ("spec.b", "bob"), ("spec.long", "ann")]);
+    let diff = json!(history.diff(machine.now.wall_ms, &|_| true).items);
+    assert_eq!(diff[0]["fields"], json!([{"path": "spec.b", "from": "1", "to": "2"}]));
+}
