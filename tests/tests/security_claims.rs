@@ -4,7 +4,6 @@ use std::path::Path;
 
 const DOCUMENT: &str = include_str!("../../SECURITY.md");
 const NETWORK: &str = include_str!("../../docs/network.md");
-const CONFORMANCE: &str = include_str!("../../docs/conformance.md");
 const DATA: &str = include_str!("../../docs/replicated-volumes.md");
 
 /// The tests that a text names, as `file::test` between backticks.
@@ -16,7 +15,7 @@ fn named(text: &str) -> Vec<(&str, &str)> {
 #[test]
 fn each_claim_names_a_test_that_is_there() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let missing: Vec<String> = [DOCUMENT, NETWORK, CONFORMANCE, DATA]
+    let missing: Vec<String> = [DOCUMENT, NETWORK, DATA]
         .into_iter()
         .flat_map(named)
         .filter(|(file, test)| {

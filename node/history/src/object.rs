@@ -21,7 +21,7 @@ use crate::trash::{Content, Values};
 const ROLLBACK_NOTE: &str = "$rollback";
 pub(crate) const DELETION_TIMESTAMP: &str = "metadata.deletionTimestamp";
 /// Stands for all fields of a body that is not kept.
-const WHOLE_BODY: &str = "(content)";
+pub(crate) const WHOLE_BODY: &str = "(content)";
 /// Below so many levels, or so many bytes of path, a part of a body counts as one field.
 const MAX_BODY_DEPTH: usize = 12;
 const MAX_BODY_PATH_BYTES: usize = 512;

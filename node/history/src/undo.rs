@@ -17,7 +17,7 @@ use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTAT
 
 use crate::kinds::{NAMESPACE, Name, is_derived, rank, why_final, why_fixed};
 use crate::object::{DELETION_TIMESTAMP, Fields, Object, differences, is_element, is_kept, is_owner_reference};
-use crate::object::{is_same, is_shown, set};
+use crate::object::{WHOLE_BODY, is_same, is_shown, set};
 use crate::operation::{Operation, Part, by_name};
 use crate::{History, helm, trash};
 
@@ -286,6 +286,10 @@ impl Planner<'_> {
         let changed: Vec<&str> = differences.iter().map(|edit| &*edit.path).filter(counts).collect();
         if changed.is_empty() {
             return self.step(Action::Delete, current, Fields::new(), current);
+        }
+        if made.contains_key(WHOLE_BODY) {
+            let why = "it was written since, and its first (content) is not kept to compare with";
+            return self.plan.missing.push(format!("{} is not deleted: {why}", current.name));
         }
         let fields = named(changed.into_iter());
         self.plan.left_alone.push(format!("{} is not deleted: {fields} was changed since", current.name));

@@ -351,10 +351,10 @@ async fn durability_is_asked_for_by_a_header() {
         .header("skein-request-id", "r1");
     asked.send().await;
     let write = world.fake.writes().pop().unwrap();
-    assert_eq!((write.durability, write.request_id.as_str()), (Durability::Majority, "r1"));
+    assert_eq!((write.durability, write.request_id.split('\t').next()), (Durability::Majority, Some("r1")));
     world.request("POST", MAPS).json(&map("y")).send().await;
     let write = world.fake.writes().pop().unwrap();
-    assert_eq!((write.durability, write.request_id.len()), (Durability::One, 32));
+    assert_eq!((write.durability, write.request_id.find('\t')), (Durability::One, Some(32)));
     let wrong = world.request("POST", MAPS).json(&map("z")).header("skein-durability", "all").send().await;
     refused(&wrong, 400, "BadRequest", "local, one, majority");
 }
