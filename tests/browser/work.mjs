@@ -37,7 +37,7 @@ spec:
         env: [{name: PASSWORD, valueFrom: {secretKeyRef: {name: keys, key: password}}}]
 `;
 const COMPOSE = `services:
-  wiki: {image: 'bb:\${TAG}', pull_policy: never, command: sleep 600, stop_grace_period: 1s}
+  wiki: {image: 'bb:\${TAG}', pull_policy: never, restart: always, command: sleep 600, stop_grace_period: 1s}
 `;
 
 const core = place => `/api/v1/namespaces/${place}`;

@@ -21,6 +21,7 @@ use skein_kube::status::Status;
 
 use super::requests::{RESTORING, Restoring, as_caller, send};
 use super::{View, no_operation};
+use crate::access::authenticate::{ADMIN, ROOT};
 use crate::backend::ApiRef;
 use crate::claim_data::DeletedClaim;
 use crate::query::{Query, encode_part};
@@ -82,7 +83,9 @@ impl Undo {
     async fn plan(&mut self) -> Result<(Plan, Undone), Status> {
         let view = View::of(&self.shell, &self.call, &Query::parse(None)?).await?;
         let (user, id) = (self.call.user(), self.request.id.as_deref());
-        let is_meant = |it: &&Operation| id.map_or(it.is_persons && it.user == user, |id| it.id == id);
+        // The administrator has one name in a kubeconfig and another on the socket.
+        let is_own = |other: &str| other == user || [other, &user].iter().all(|name| [ADMIN, ROOT].contains(name));
+        let is_meant = |it: &&Operation| id.map_or(it.is_persons && is_own(&it.user), |id| it.id == id);
         let mut meant = view.history.operations().iter().rev().filter(is_meant);
         let found = meant.find_map(|it| Some((it, view.history.item(it, &|object| view.may_read(object))?)));
         let none = format!("{user} has made no operation that is still known; skein history shows those of others");
