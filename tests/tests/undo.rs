@@ -76,7 +76,10 @@ fn undone(cluster: &Cluster, change: (&str, &str), mistake: impl FnOnce() -> Out
     skein(cluster, 1, "sync")?;
     let known = items(cluster, 2, "history")?;
     mistake()?;
-    skein(cluster, 2, &format!("undo {} --yes", operation(cluster, 2, change, &known)?)).map(drop)
+    let (id, said) = (operation(cluster, 2, change, &known)?, skein(cluster, 2, "undo --yes")?);
+    ensure(said.contains(&format!("Undo of {id}")), || {
+        format!("the last operation is {id}, but skein undo says {said}")
+    })
 }
 
 fn claim_of(name: &str, class: &str, size: &str) -> Value {
