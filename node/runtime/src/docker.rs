@@ -18,6 +18,7 @@ mod installed;
 mod kill;
 mod logs;
 mod messages;
+mod name_files;
 mod nfs;
 mod pause;
 mod published;
@@ -88,6 +89,7 @@ pub(super) struct DockerEngine {
     filler: fill::Filler,
     held: session::Held,
     message_files: termination::MessageFiles,
+    name_files: name_files::NameFiles,
     /// Set once the daemon shares images with its peers.
     pub(super) shared: OnceLock<Arc<skein_images::Images>>,
     /// The pids of the pod sandboxes.
@@ -116,6 +118,7 @@ impl DockerEngine {
             filler: fill::Filler::default(),
             held: session::Held::default(),
             message_files: termination::MessageFiles::new(&config.data_dir),
+            name_files: name_files::NameFiles::new(&config.data_dir),
             shared: OnceLock::new(),
             sandboxes: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
@@ -373,6 +376,7 @@ impl Engine for DockerEngine {
         self.ids().retain(|id, _| is_there(id));
         self.sandboxes().retain(|id, _| is_there(id));
         self.message_files.sweep(&infos);
+        self.name_files.sweep(&infos);
         Ok(infos)
     }
 
@@ -469,6 +473,7 @@ impl Engine for DockerEngine {
         self.sandboxes().remove(id);
         self.filler.forget(&id.uid);
         self.message_files.remove(id);
+        self.name_files.remove(id);
         Ok(())
     }
 

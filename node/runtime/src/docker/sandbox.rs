@@ -166,7 +166,8 @@ impl DockerEngine {
         if let Some(id) = self.created(docker, &name, &spec).await? {
             return Ok(id);
         }
-        let body = create_body(&self.owner, network);
+        let mut body = create_body(&self.owner, network);
+        self.name_files.prepare(network, docker.client_version().minor_version, &mut body);
         let options = || Some(CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() });
         let mut created = docker.create_container(options(), body.clone()).await;
         if created.as_ref().is_err_and(messages::is_missing) {
@@ -234,6 +235,7 @@ impl DockerEngine {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use super::super::name_files::NameFiles;
     use super::*;
     use bollard::models::ContainerConfig;
     use skein_model::runtime::network::Dns;
@@ -275,6 +277,35 @@ mod tests {
         assert_eq!(host.extra_hosts.unwrap(), ["web-0.web.shop.svc.cluster.local web-0:10.160.7.2", "db:10.0.0.9"]);
         assert!(host.port_bindings.is_none());
         assert_eq!(host.sysctls.unwrap()["net.core.somaxconn"], "1024");
+    }
+
+    #[test]
+    fn the_engines_networking_is_off_unless_it_has_to_fill_in_a_part_of_the_resolver() {
+        let owner = NodeLabels { cluster: "c".to_owned(), node: "n".to_owned(), boot: "b".to_owned() };
+        let dir = tempfile::tempdir().unwrap();
+        let files = NameFiles::new(dir.path());
+        let prepared = |network: &PodNetwork| {
+            let mut body = create_body(&owner, network);
+            files.prepare(network, 45, &mut body);
+            body
+        };
+        let mut network = network();
+        assert_eq!(prepared(&network), create_body(&owner, &network));
+        network.dns.searches = vec!["shop.svc".to_owned(), "svc".to_owned()];
+        let body = prepared(&network);
+        assert_eq!(body.network_disabled, Some(true));
+        let mounts = body.host_config.unwrap().mounts.unwrap();
+        let read = |target: &str| {
+            let mount = mounts.iter().find(|mount| mount.target.as_deref() == Some(target)).unwrap();
+            fs::read_to_string(mount.source.as_ref().unwrap())
+        };
+        assert_eq!(read("/etc/resolv.conf").unwrap(), "search shop.svc svc\nnameserver 169.254.1.1\noptions ndots:5\n");
+        assert_eq!(read("/etc/hostname").unwrap(), "web-0\n");
+        assert!(read("/etc/hosts").unwrap().ends_with("cluster.local web-0\n10.0.0.9\tdb\n"));
+        files.sweep(&[]);
+        assert!(read("/etc/hosts").is_ok(), "its sandbox may be in the making");
+        files.remove(&network.id);
+        assert!(read("/etc/hosts").is_err());
     }
 
     #[test]

@@ -65,7 +65,7 @@ async fn hold(runtime: &mut Runtime, address: &str) -> ContainerInfo {
             host_searches_at: None,
             servers: vec!["169.254.1.1".to_owned()],
             searches: vec!["shop.svc".to_owned()],
-            options: Vec::new(),
+            options: vec!["ndots:5".to_owned()],
         },
     }));
     let is_answer = |event: &RuntimeEvent| matches!(event, RuntimeEvent::Started(_) | RuntimeEvent::StartFailed { .. });

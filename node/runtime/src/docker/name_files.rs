@@ -1,0 +1,108 @@
+//! A sandbox's `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`.
+//!
+//! Even for the network `none` an engine sets up a namespace, which takes about as long as the rest of the start. `NetworkDisabled`
+//! spares that, and the container still gets a namespace with loopback. But the engine then writes no such files, so they are written
+//! here and mounted. The engine passes a sandbox's mounts at these three paths on to the containers that join it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType};
+use sha2::{Digest as _, Sha256};
+use skein_model::runtime::network::PodNetwork;
+use skein_model::runtime::{ContainerInfo, ContainerRef};
+
+use super::sandbox::is_sandbox;
+
+/// The names that every pod knows.
+const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
+                           ff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
+/// The minor version of the API from which Docker leaves IPv6 on in a container without a network: that of Docker 26.
+const IPV6_SINCE_API: usize = 45;
+/// Missing if the kernel has no IPv6.
+const IPV6_SETTINGS: &str = "/proc/sys/net/ipv6";
+/// A younger folder may belong to a sandbox that is being created.
+const STRAY_AFTER: Duration = Duration::from_secs(600);
+
+/// The files of this node's sandboxes, in a folder for each. They are small and few, so they are handled in place.
+#[derive(Debug)]
+pub(super) struct NameFiles(PathBuf);
+
+impl NameFiles {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        NameFiles(data_dir.join("sandboxes"))
+    }
+
+    /// Gives a new sandbox its files and turns the engine's networking off, unless the pod needs it. `api` is the minor version of
+    /// the engine's API.
+    pub(super) fn prepare(&self, network: &PodNetwork, api: usize, body: &mut ContainerCreateBody) {
+        let (Some(host), Some(hostname)) = (&mut body.host_config, &body.hostname) else { return };
+        let Some(resolver) = resolv_conf(host) else { return };
+        // The engine applies sysctls in any order, so the pod's own could lose against the one below.
+        if network.sysctls.keys().any(|name| name.contains("ipv6")) {
+            return;
+        }
+        let own: Vec<String> = network.hosts.iter().map(|(names, address)| format!("{address}\t{names}\n")).collect();
+        let hosts = format!("{LOCAL_HOSTS}{}", own.concat());
+        let files = [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", resolver)];
+        match files.iter().map(|(name, text)| self.write(&network.id, name, text)).collect::<io::Result<Vec<Mount>>>() {
+            Ok(mounts) => host.mounts = Some(mounts),
+            Err(error) => {
+                tracing::warn!("pod {} starts more slowly: {}: {error}", network.pod, self.0.display());
+                return;
+            }
+        }
+        if api < IPV6_SINCE_API && Path::new(IPV6_SETTINGS).exists() {
+            host.sysctls.get_or_insert_default().insert("net.ipv6.conf.all.disable_ipv6".to_owned(), "1".to_owned());
+        }
+        body.network_disabled = Some(true);
+    }
+
+    pub(super) fn remove(&self, id: &ContainerRef) {
+        if is_sandbox(id) {
+            // Not all sandboxes have one, and a later sweep tries again.
+            let _ = fs::remove_dir_all(self.folder(id));
+        }
+    }
+
+    /// Removes the folders of sandboxes that were never made, or were removed by somebody else.
+    pub(super) fn sweep(&self, containers: &[ContainerInfo]) {
+        let used: BTreeSet<PathBuf> = containers.iter().map(|info| self.folder(&info.id)).collect();
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            let age = entry.metadata().and_then(|found| found.modified()).ok().and_then(|at| at.elapsed().ok());
+            if !used.contains(&entry.path()) && age.is_some_and(|age| age > STRAY_AFTER) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+    }
+
+    fn folder(&self, id: &ContainerRef) -> PathBuf {
+        self.0.join(hex::encode(Sha256::digest(format!("{}/{}/{}", id.uid, id.container, id.attempt))))
+    }
+
+    fn write(&self, id: &ContainerRef, name: &str, text: &str) -> io::Result<Mount> {
+        let folder = std::path::absolute(self.folder(id))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+        let path = folder.join(name);
+        fs::write(&path, text)?;
+        // The containers may run as any user.
+        fs::set_permissions(&path, Permissions::from_mode(0o644))?;
+        Ok(Mount {
+            typ: Some(MountType::BIND),
+            source: Some(path.to_string_lossy().into_owned()),
+            target: Some(format!("/etc/{name}")),
+            ..Mount::default()
+        })
+    }
+}
+
+/// The resolver's configuration. `None` if a part is left to the engine, which takes it from the machine.
+fn resolv_conf(host: &HostConfig) -> Option<String> {
+    let (searches, options) = (host.dns_search.as_ref()?.join(" "), host.dns_options.as_ref()?.join(" "));
+    let servers = host.dns.as_ref()?.join("\nnameserver ");
+    Some(format!("search {searches}\nnameserver {servers}\noptions {options}\n"))
+}
