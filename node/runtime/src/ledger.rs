@@ -27,6 +27,8 @@ pub(super) struct Ledger {
     phases: Mutex<BTreeMap<ContainerRef, Phase>>,
     /// The containers whose probe warning was reported.
     warned: Mutex<BTreeSet<ContainerRef>>,
+    /// The containers that were reported as running since the watcher last looked.
+    unchecked: Mutex<BTreeSet<ContainerRef>>,
     changed: Notify,
     /// Held while containers are paused for a backup.
     pub(super) pause: tokio::sync::Mutex<()>,
@@ -66,6 +68,7 @@ impl Ledger {
     /// It was reported as running. Wakes the watcher, since it may have ended meanwhile.
     pub(super) fn running(&self, id: &ContainerRef) {
         self.set(id, Phase::Running);
+        self.lock_unchecked().insert(id.clone());
         self.changed.notify_one();
     }
 
@@ -83,6 +86,7 @@ impl Ledger {
     pub(super) fn forget(&self, id: &ContainerRef) {
         self.lock().remove(id);
         self.lock_warned().remove(id);
+        self.lock_unchecked().remove(id);
     }
 
     /// Takes the right to report a warning of its probes; `false` if one was reported already, or if it is gone.
@@ -103,6 +107,8 @@ impl Ledger {
             phases.entry(info.id.clone()).or_insert(phase);
         }
         drop(phases);
+        let running = infos.iter().filter(|info| info.state == ContainerState::Running);
+        self.lock_unchecked().extend(running.map(|info| info.id.clone()));
         self.changed.notify_one();
     }
 
@@ -122,6 +128,11 @@ impl Ledger {
         self.lock().iter().filter(|(_, phase)| **phase == Phase::Running).map(|(id, _)| id.clone()).collect()
     }
 
+    /// Those that were reported as running since the last call. They may have ended before that, unnoticed.
+    pub(super) fn take_unchecked(&self) -> BTreeSet<ContainerRef> {
+        std::mem::take(&mut *self.lock_unchecked())
+    }
+
     /// Waits until another container was reported as running.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
@@ -134,6 +145,11 @@ impl Ledger {
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ContainerRef, Phase>> {
         // No code under this lock can leave the map half changed.
         self.phases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_unchecked(&self) -> std::sync::MutexGuard<'_, BTreeSet<ContainerRef>> {
+        // A set with only some of a list's containers is still a set.
+        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_warned(&self) -> std::sync::MutexGuard<'_, BTreeSet<ContainerRef>> {
@@ -156,6 +172,16 @@ mod tests {
         ledger.running(&id());
         assert!(ledger.take_exit(&id()));
         assert!(!ledger.take_exit(&id()));
+    }
+
+    #[test]
+    fn a_container_is_checked_once_each_time_it_is_reported_as_running() {
+        let ledger = Ledger::default();
+        for _ in 0..2 {
+            ledger.running(&id());
+            assert_eq!(ledger.take_unchecked(), BTreeSet::from([id()]));
+            assert!(ledger.take_unchecked().is_empty());
+        }
     }
 
     #[test]

@@ -24,6 +24,8 @@ const REFRESH_LIMIT: Duration = Duration::from_secs(20);
 /// The pause before the engine is tried again: doubled each time from the first to the last.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LAST_PAUSE: Duration = Duration::from_secs(5);
+/// Up to this many new containers are inspected one by one. For more, a list of all is cheaper.
+const INSPECTED_LIMIT: usize = 8;
 /// How many images are reported, the largest of them.
 const IMAGES_LIMIT: usize = 200;
 
@@ -83,7 +85,14 @@ impl Watcher<'_> {
                 () = self.ledger.changed() => false,
                 _ = tick.tick() => true,
             };
+            let unchecked = self.ledger.take_unchecked();
             let work = async {
+                if !refresh && unchecked.len() <= INSPECTED_LIMIT {
+                    for id in &unchecked {
+                        self.check_exit(id).await;
+                    }
+                    return Ok(());
+                }
                 self.reconcile(docker).await?;
                 if refresh { self.refresh(docker).await } else { Ok(()) }
             };
