@@ -342,7 +342,7 @@ impl Network {
         let linked = linked.map(|failed| -> Vec<(Name, String)> {
             failed.into_iter().map(|(name, error)| (name, error.to_string())).collect()
         });
-        let served = self.serve(&whole, wanted.names, is_check).await;
+        let served = self.serve(&whole, &plan, wanted.names, is_check).await;
         let outcome = linked.clone().map(drop).and(served);
         match (self.tries, &outcome) {
             // Keep requests waiting: their pods may still fall back to the engine's network.
@@ -366,9 +366,17 @@ impl Network {
         ControlFlow::Continue(())
     }
 
-    /// Configures the packet filter and the network process.
-    async fn serve(&mut self, plan: &Plan, names: Option<Arc<Zone>>, is_check: bool) -> Result<(), String> {
-        self.firewall.apply(plan).await.map_err(|error| error.to_string())?;
+    /// Configures the packet filter and the network process. `plan` is `asked` as [`complete`] returns it.
+    async fn serve(
+        &mut self,
+        plan: &Plan,
+        asked: &Plan,
+        names: Option<Arc<Zone>>,
+        is_check: bool,
+    ) -> Result<(), String> {
+        // The filter knows pods before they have a sandbox, so that a link need not wait for `nft`.
+        let filtered = Plan { pods: asked.pods.clone(), ..plan.clone() };
+        self.firewall.apply(&filtered).await.map_err(|error| error.to_string())?;
         // The first check lets pod traffic through other programs' rules.
         let is_news = plan.peers.iter().any(|peer| peer.far.is_some()) && self.firewall.admit_far_peers(self.port);
         let is_first = self.tries.is_some() || is_news;
