@@ -110,6 +110,11 @@ impl MergeCache {
         self.lock().signatures.get(digest).cloned()
     }
 
+    /// Whether verified envelopes are kept as they were read.
+    pub(crate) fn shares_envelopes(&self) -> bool {
+        self.lock().limits.shares_envelopes
+    }
+
     pub(crate) fn keep_verified(&self, digest: [u8; 32], opened: &Opened) {
         let mut inner = self.lock();
         let (limit, shares) = (inner.limits.signatures, inner.limits.shares_envelopes);

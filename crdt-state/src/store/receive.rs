@@ -87,15 +87,15 @@ impl Store {
 
     /// Whether an envelope is applied or obsolete.
     pub(crate) fn includes_one(&self, envelope: &Arc<Envelope>) -> bool {
+        if self.holds_change(envelope) {
+            return true;
+        }
         let Ok(opened) = self.open(envelope) else { return false };
         let author = envelope.author();
         match opened.body() {
             Body::Change { key, chunk, .. } => {
                 let has = |object: &Arc<crate::ObjectState>| {
-                    let is_it = |known: &Envelope| known.sequence() == envelope.sequence() && *known == **envelope;
-                    object.changes().values().any(|change| is_it(&change.envelope))
-                        || validation::is_overruled(object, chunk)
-                        || validation::is_dropped(object, chunk)
+                    validation::is_overruled(object, chunk) || validation::is_dropped(object, chunk)
                 };
                 !self.incarnations.is_live(key) || self.objects.get(key).is_some_and(has)
             }
@@ -122,6 +122,13 @@ impl Store {
         }
     }
 
+    /// Whether an object has this very envelope, signature included. That was verified when it came, so nothing is hashed again.
+    fn holds_change(&self, envelope: &Envelope) -> bool {
+        let Ok(Body::Change { key, .. }) = envelope.open_verified() else { return false };
+        let is_it = |known: &Envelope| known.sequence() == envelope.sequence() && known == envelope;
+        self.objects.get(&key).is_some_and(|object| object.changes().values().any(|change| is_it(&change.envelope)))
+    }
+
     /// The offence of sending this unverifiable envelope.
     pub(crate) fn offence_in(&self, envelope: &Envelope) -> Offence {
         match envelope.open(&self.identity.cluster) {
@@ -134,6 +141,11 @@ impl Store {
     }
 
     pub(crate) fn open(&self, envelope: &Arc<Envelope>) -> Result<Opened, EnvelopeError> {
+        // The cache knows a batch by its root. Finding the envelope's own entry would take a second pass over the body.
+        if envelope.is_batched() && !self.merge_cache.shares_envelopes() {
+            let body = envelope.open_cached(&self.identity.cluster, Some(&self.merge_cache))?;
+            return Ok(Opened::new(envelope.clone(), body));
+        }
         let digest = envelope.digest();
         let body = match self.merge_cache.verified(&digest) {
             Some(Some(opened)) => return Ok(opened),
