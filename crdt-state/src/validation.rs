@@ -64,11 +64,11 @@ pub fn admit(
     envelope: &Arc<Envelope>,
     chunk: &[u8],
 ) -> Result<Arc<ObjectState>, ValidationError> {
-    let id = news(state, chunk)?;
+    let (id, parsed) = news(merge_cache, state, chunk)?;
     if let Some(merged) = merge_cache.merged(state, &id) {
         return Ok(merged);
     }
-    let (change, expanded, stored) = read(state, id, envelope, chunk)?;
+    let (change, expanded, stored) = read(state, (id, parsed), envelope, chunk)?;
     let follow = catch_unwind(AssertUnwindSafe(|| linear::leaves_after(state, &expanded, &stored)));
     let merged = match follow {
         _ if stored.snapshot => {
@@ -97,13 +97,13 @@ pub fn admit_own(
     envelope: &Arc<Envelope>,
     chunk: &[u8],
 ) -> Result<(), ValidationError> {
-    let id = news(state, chunk)?;
+    let (id, parsed) = news(merge_cache, state, chunk)?;
     // In the simulator, a restarted node shares state with the others through the cache.
     if let Some(merged) = merge_cache.merged(state, &id) {
         *state = merged;
         return Ok(());
     }
-    let (change, expanded, stored) = read(state, id, envelope, chunk)?;
+    let (change, expanded, stored) = read(state, (id, parsed), envelope, chunk)?;
     if merge_cache.keeps_merges() || stored.snapshot {
         let merged = if stored.snapshot {
             Arc::new(snapshot::take(state, &expanded, &stored)?)
@@ -161,20 +161,28 @@ pub fn lineage(chunk: &[u8]) -> Option<(WriteId, Vec<WriteId>)> {
     Some((check_chunk(chunk).ok()?, parse(chunk).ok()?.deps().iter().map(|dep| WriteId(dep.0)).collect()))
 }
 
-/// The hash of a chunk that the object does not have yet.
-fn news(state: &ObjectState, chunk: &[u8]) -> Result<WriteId, ValidationError> {
-    let id = check_chunk(chunk)?;
-    if state.changes().contains_key(&id) { Err(ValidationError::Known) } else { Ok(id) }
+/// The hash of a chunk that the object does not have yet, and the change if it was parsed on the way.
+fn news(
+    merge_cache: &MergeCache,
+    state: &ObjectState,
+    chunk: &[u8],
+) -> Result<(WriteId, Option<Change>), ValidationError> {
+    let (checksum, hashed) = check_frame(chunk)?;
+    // Automerge hashes the same bytes as it parses. Where merges are kept, most changes are never parsed.
+    let parsed = if merge_cache.keeps_merges() { None } else { parse(chunk).ok() };
+    let hash: [u8; 32] = parsed.as_ref().map_or_else(|| Sha256::digest(hashed).into(), |change| change.hash().0);
+    let id = check_sum(hash, checksum)?;
+    if state.changes().contains_key(&id) { Err(ValidationError::Known) } else { Ok((id, parsed)) }
 }
 
 /// Parses and validates a change.
 fn read(
     state: &ObjectState,
-    id: WriteId,
+    (id, parsed): (WriteId, Option<Change>),
     envelope: &Arc<Envelope>,
     chunk: &[u8],
 ) -> Result<(Change, ExpandedChange, Arc<StoredChange>), ValidationError> {
-    let change = parse(chunk)?;
+    let change = parsed.map_or_else(|| parse(chunk), Ok)?;
     check_change(state, envelope, &change).map_err(|error| match error {
         ValidationError::Missing(_) if snapshot::overrules(state, &change) => ValidationError::Known,
         error => error,
@@ -218,13 +226,18 @@ fn decode(
 /// Size, magic, type, length and checksum of a chunk, and the hash that names it. Automerge's own reader does not check
 /// the checksum of a single change.
 pub(crate) fn check_chunk(chunk: &[u8]) -> Result<WriteId, ValidationError> {
+    let (checksum, hashed) = check_frame(chunk)?;
+    check_sum(Sha256::digest(hashed).into(), checksum)
+}
+
+/// Checks all but the checksum. Returns that, and the bytes that it covers.
+fn check_frame(chunk: &[u8]) -> Result<(&[u8], &[u8]), ValidationError> {
     if chunk.len() > MAX_CHANGE_BYTES {
         return Err(ValidationError::Invalid("a change may have at most 64 KB"));
     }
     let rest = chunk.strip_prefix(&MAGIC).ok_or(ValidationError::Invalid("not an Automerge chunk"))?;
-    let (checksum, rest) = rest.split_at_checked(4).ok_or(ValidationError::Invalid("cut off"))?;
-    let hash: [u8; 32] = Sha256::digest(rest).into();
-    let (&kind, rest) = rest.split_first().ok_or(ValidationError::Invalid("cut off"))?;
+    let (checksum, hashed) = rest.split_at_checked(4).ok_or(ValidationError::Invalid("cut off"))?;
+    let (&kind, rest) = hashed.split_first().ok_or(ValidationError::Invalid("cut off"))?;
     if kind != CHUNK_TYPE_CHANGE {
         return Err(ValidationError::Invalid("not an uncompressed change chunk"));
     }
@@ -232,6 +245,10 @@ pub(crate) fn check_chunk(chunk: &[u8]) -> Result<WriteId, ValidationError> {
     if length != body.len() as u64 {
         return Err(ValidationError::Invalid("its length is wrong"));
     }
+    Ok((checksum, hashed))
+}
+
+fn check_sum(hash: [u8; 32], checksum: &[u8]) -> Result<WriteId, ValidationError> {
     if hash[..4] != *checksum {
         return Err(ValidationError::Invalid("its checksum is wrong"));
     }
