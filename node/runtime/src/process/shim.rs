@@ -39,6 +39,9 @@ const REQUEST_BYTES: usize = 256;
 /// Runs a container's shim on its state directory until the container has ended. Prints `started`, or `failed` and why,
 /// to stdout. The result is the exit code of the shim itself: 0, unless the container could not be started.
 pub fn shim_main(dir: &Path) -> i32 {
+    // skein does without huge pages, and the container would inherit that. It runs either way.
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::prctl::set_thp_disable(false);
     let outcome = start(&StateDir::at(dir));
     let mut stdout = io::stdout();
     match outcome {
