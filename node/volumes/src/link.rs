@@ -187,6 +187,8 @@ impl Link {
         let mut state = lock(&self.state);
         if state.phase != Phase::Down {
             state.add(range);
+            // A thread that is woken under the lock only goes back to sleep.
+            drop(state);
             self.work.notify_all();
         }
     }
@@ -199,6 +201,7 @@ impl Link {
         // Otherwise the next commit has a later ticket.
         if state.phase == Phase::Synchronous {
             state.queue.push_back(Item::Flush(ticket));
+            drop(state);
             self.work.notify_all();
         }
         Some(ticket)

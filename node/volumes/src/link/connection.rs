@@ -147,6 +147,7 @@ impl Link {
                     let mut state = lock(&self.state);
                     state.flushed = state.flushed.max(ticket.min(state.ticket));
                     state.problem.clear();
+                    drop(state);
                     self.progress.notify_all();
                 }
                 ToPrimary::Hashes(extent) => {
