@@ -298,15 +298,24 @@ impl Inner {
 
     fn pack(&mut self, index: usize) {
         let entry = &*self.log[index];
-        // If the object changed just before, its old version is packed already.
-        let previous = self.log.range(..index).rev().take(PARSED).find(|it| it.object == entry.object);
+        // If the object's last change is in the log, its old version is packed already.
+        let recent = self.log.range(..index).rev().take(PARSED).find(|it| it.object == entry.object);
         let pack_old = |old: &Snapshot| {
+            let earlier = || self.only_entry_with(old.version().0).filter(|it| it.position < entry.position);
+            let previous = recent.or_else(earlier).filter(|it| it.object == entry.object);
             let same = previous.and_then(|it| it.new.as_ref()).filter(|it| it.version() == old.version());
             same.unwrap_or(old).packed()
         };
         let (old, new) = (entry.old.as_ref().map(pack_old), entry.new.as_ref().map(Snapshot::packed));
         self.log[index] = Arc::new(Entry { object: entry.object.clone(), old, new, ..*entry });
         self.bytes += self.log[index].packed_bytes();
+    }
+
+    /// The entry with a stamp, unless several have it: two versions of an object may share a stamp.
+    fn only_entry_with(&self, stamp: u64) -> Option<&Arc<Entry>> {
+        let (position, _) = self.places.get(&stamp).filter(|(_, count)| *count == 1)?;
+        let index = position.checked_sub(self.log.front()?.position)?;
+        self.log.get(usize::try_from(index).ok()?)
     }
 
     fn forget_oldest(&mut self) {
@@ -406,6 +415,21 @@ mod tests {
             assert_eq!(values, [stamp - 1, stamp].map(|it| rendered(it).value.clone()));
             assert_eq!(hub.heads_at(&entry.object, stamp).unwrap(), rendered(stamp).heads);
         }
+    }
+
+    #[test]
+    fn a_version_is_kept_once_however_many_changes_come_before_the_next() {
+        let hub = hub();
+        hub.append(&[change("a", None, Some(200))]);
+        (300..400).for_each(|stamp| hub.append(&[change("b", None, Some(stamp))]));
+        hub.append(&[change("a", Some(200), Some(400))]);
+        (500..600).for_each(|stamp| hub.append(&[change("b", None, Some(stamp))]));
+        let start = Start::After(hub.version_of(100));
+        let backlog = hub.subscribe(&pods(), Some("a".into()), start, no_end()).unwrap().backlog;
+        let (Some(Snapshot::Packed(new)), Some(Snapshot::Packed(old))) = (&backlog[0].new, &backlog[1].old) else {
+            panic!("both changes are old enough to be packed")
+        };
+        assert!(Arc::ptr_eq(new, old));
     }
 
     #[test]

@@ -46,9 +46,10 @@ impl Snapshot {
         }
     }
 
-    /// The length of its text; 0 while it is parsed.
+    /// The length of its text and of its managers'; 0 while it is parsed.
     pub(super) fn packed_bytes(&self) -> usize {
-        if let Snapshot::Packed(packed) = self { packed.json.len() } else { 0 }
+        let Snapshot::Packed(packed) = self else { return 0 };
+        packed.json.len() + managers::json(&packed.managers).len()
     }
 
     /// Its stamp and its heads.
