@@ -268,6 +268,28 @@ pub trait Backend: LogSource + UsageSource {
     /// All objects of a kind, in one namespace or in all, in the order of namespace and name.
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>>;
 
+    /// The first `count` of that list whose namespace and name come after `after`.
+    fn list_after(
+        &self,
+        kind: Kind,
+        namespace: Option<Arc<str>>,
+        after: NameIn,
+        count: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {
+        let all = self.list(kind, namespace);
+        Box::pin(async move {
+            let all = all.await?;
+            let from = all.partition_point(|object| crate::paging::place(object) <= (&*after.0, &*after.1));
+            Ok(all.into_iter().skip(from).take(count).collect())
+        })
+    }
+
+    /// The length of that list.
+    fn count(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<usize, Stopped>> {
+        let all = self.list(kind, namespace);
+        Box::pin(async move { Ok(all.await?.len()) })
+    }
+
     /// Objects of a kind with an unresolved conflict in a field below this path.
     fn contested(&self, kind: Kind, below: &'static str) -> BoxFuture<'_, Result<Vec<ApiRef>, Stopped>>;
 

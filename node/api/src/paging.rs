@@ -4,6 +4,9 @@
 //!    and works at any peer. An object that exists throughout is listed exactly once.
 //! 2. Each page shows its objects as they are now, and all have the version of the first. So a watch from that version repeats some
 //!    changes, and misses none.
+//! 3. A page reads its own objects and one more, so that walking all pages is linear. With a selector it reads twice as many each time
+//!    until it is full.
+//! 4. Only the first page counts the rest, and only without a selector, as in Kubernetes. Later pages count down from that.
 
 use std::sync::Arc;
 
@@ -11,54 +14,146 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde_json::{Value, json};
 use skein_kube::status::Status;
+use skein_model::network::endpoints::NameIn;
 
 use super::backend::Rendered;
 use super::query::Query;
 
-/// The version of the first page, and the namespace and name of the last object so far.
-type Token = (u64, String, String);
+/// The version of the first page, the namespace and name of the last object so far, and how many objects follow it.
+type Token = (u64, String, String, Option<usize>);
 
-/// Which part of a list a client wants.
+/// The part of a list that a client wants, while it is being read.
 #[derive(Debug)]
-pub(super) struct Paging {
+pub(super) struct Page {
     limit: usize,
-    after: Option<Token>,
+    token: Option<Token>,
+    /// After which name to read on, and how many objects. `None`: the list has ended.
+    next: Option<(NameIn, usize)>,
+    found: Vec<Arc<Rendered>>,
 }
 
-impl Paging {
+impl Page {
     /// # Errors
     /// 400 for an invalid limit or token.
     pub(super) fn of(query: &Query) -> Result<Self, Status> {
         let wrong = || Status::bad_request("continue: this is not the token of a list's page; list again without it");
         let decode = |text: &str| serde_json::from_slice::<Token>(&BASE64.decode(text).ok()?).ok();
-        let after = query.get("continue").filter(|text| !text.is_empty());
-        let after = after.map(|text| decode(text).ok_or_else(wrong)).transpose()?;
+        let token = query.get("continue").filter(|text| !text.is_empty());
+        let token = token.map(|text| decode(text).ok_or_else(wrong)).transpose()?;
         // Informers ask for the version 0, and Kubernetes then gives them everything at once too.
-        let is_whole = after.is_none() && query.get("resourceVersion") == Some("0");
+        let is_whole = token.is_none() && query.get("resourceVersion") == Some("0");
         let limit = query.number("limit")?.filter(|limit| *limit > 0 && !is_whole);
-        Ok(Paging { limit: limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX), after })
+        Ok(Page::new(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX), token))
     }
 
-    /// The page of objects that are ordered by namespace and name, and the list's metadata. `version` is that of a list made now.
-    pub(super) fn page<'a>(&self, objects: &'a [Arc<Rendered>], version: u64) -> (&'a [Arc<Rendered>], Value) {
-        let (version, listed) = match &self.after {
-            Some((first, namespace, name)) => {
-                (*first, objects.partition_point(|object| place(object) <= (namespace.as_str(), name.as_str())))
-            }
-            None => (version, 0),
+    /// The whole list as one page.
+    pub(super) fn whole() -> Self {
+        Page::new(usize::MAX, None)
+    }
+
+    fn new(limit: usize, token: Option<Token>) -> Self {
+        let after: NameIn = match &token {
+            Some((_, namespace, name, _)) => (namespace.as_str().into(), name.as_str().into()),
+            None => NameIn::default(),
         };
-        let (page, rest) = objects[listed..].split_at(self.limit.min(objects.len() - listed));
+        Page { limit, token, next: Some((after, limit.saturating_add(1))), found: Vec::new() }
+    }
+
+    /// After which name to read, and how many objects. `None`: the page is complete.
+    pub(super) fn next_read(&self) -> Option<(NameIn, usize)> {
+        self.next.clone().filter(|_| self.found.len() <= self.limit)
+    }
+
+    /// Takes what was read, and those of it that the client selects.
+    pub(super) fn add(&mut self, read: &[Arc<Rendered>], selected: Vec<Arc<Rendered>>) {
+        let last = self.next.take().filter(|(_, count)| read.len() == *count).and(read.last());
+        self.next = last.map(|last| place(last)).map(|(a, b)| ((a.into(), b.into()), 2 * read.len()));
+        self.found.extend(selected);
+    }
+
+    /// Whether it is the first of several.
+    pub(super) fn is_first_of_several(&self) -> bool {
+        self.token.is_none() && self.found.len() > self.limit
+    }
+
+    /// The objects of a [whole](Page::whole) list.
+    pub(super) fn into_objects(self) -> Vec<Arc<Rendered>> {
+        self.found
+    }
+
+    /// Its objects, and the list's metadata. `version` is that of a list made now, and `total` its length if that was counted.
+    pub(super) fn finish(mut self, version: u64, total: Option<usize>) -> (Vec<Arc<Rendered>>, Value) {
+        let (version, left) = self.token.map_or((version, total), |(first, _, _, left)| (first, left));
         let mut metadata = json!({"resourceVersion": version.to_string()});
-        if let Some(last) = page.last().filter(|_| !rest.is_empty()) {
-            let (namespace, name) = place(last);
-            metadata["continue"] = BASE64.encode(json!([version, namespace, name]).to_string()).into();
-            metadata["remainingItemCount"] = rest.len().into();
+        if self.found.len() > self.limit {
+            self.found.truncate(self.limit);
+            let (namespace, name) = place(&self.found[self.limit - 1]);
+            // Objects may have been added since the count.
+            let left = left.map(|left| left.saturating_sub(self.limit).max(1));
+            metadata["continue"] = BASE64.encode(json!([version, namespace, name, left]).to_string()).into();
+            if let Some(left) = left {
+                metadata["remainingItemCount"] = left.into();
+            }
         }
-        (page, metadata)
+        (self.found, metadata)
     }
 }
 
-fn place(object: &Rendered) -> (&str, &str) {
+/// The namespace and name, by which lists are ordered.
+pub(super) fn place(object: &Rendered) -> (&str, &str) {
     let metadata = &object.value["metadata"];
     (metadata["namespace"].as_str().unwrap_or_default(), metadata["name"].as_str().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use skein_model::rendered::Managers;
+
+    use super::*;
+
+    /// Walks 1000 objects in pages of 10, selecting every `nth`. Returns the pages' metadata, and how many objects were read.
+    fn walk(nth: u64) -> (Vec<Value>, usize) {
+        let object = |stamp: u64| {
+            let value = Arc::new(json!({"metadata": {"namespace": "a", "name": format!("{stamp:04}")}}));
+            Arc::new(Rendered { value, key: None, heads: vec![], stamp, filled: None, managers: Managers::default() })
+        };
+        let all: Vec<_> = (0..1000).map(object).collect();
+        let (mut pages, mut listed, mut touched) = (Vec::new(), Vec::new(), 0);
+        let mut token = Some(String::new());
+        while let Some(text) = token {
+            let query = format!("limit=10&continue={text}");
+            let mut page = Page::of(&Query::parse(Some(query.as_str())).unwrap()).unwrap();
+            while let Some(((namespace, name), count)) = page.next_read() {
+                let from = all.partition_point(|object| place(object) <= (&*namespace, &*name));
+                let read = &all[from..all.len().min(from + count)];
+                touched += read.len();
+                page.add(read, read.iter().filter(|object| object.stamp.is_multiple_of(nth)).cloned().collect());
+            }
+            let total = (nth == 1 && page.is_first_of_several()).then_some(all.len());
+            let (objects, metadata) = page.finish(7, total);
+            listed.extend(objects.iter().map(|object| object.stamp));
+            token = metadata["continue"].as_str().map(str::to_owned);
+            pages.push(metadata);
+        }
+        assert_eq!(listed, (0..1000_u64).filter(|stamp| stamp.is_multiple_of(nth)).collect::<Vec<_>>());
+        (pages, touched)
+    }
+
+    #[test]
+    fn a_page_reads_its_own_objects_and_one_more() {
+        let (pages, touched) = walk(1);
+        assert_eq!((pages.len(), touched), (100, 1000 + 99));
+        let left = [0, 98, 99].map(|page| pages[page]["remainingItemCount"].as_u64());
+        assert_eq!(left, [Some(990), Some(10), None]);
+    }
+
+    #[test]
+    fn pages_with_a_selector_are_full_and_read_the_list_a_few_times_at_most() {
+        for nth in [2, 7, 50, 2000] {
+            let (pages, touched) = walk(nth);
+            assert_eq!(pages.len() as u64, 1000_u64.div_ceil(nth).div_ceil(10), "{nth}");
+            assert!(touched < 3000, "{nth}: {touched}");
+        }
+    }
 }

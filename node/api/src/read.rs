@@ -19,7 +19,7 @@ use skein_model::rendered::Managers;
 use super::answer::{Answer, Versioned, bytes_answer, json_answer, set_version};
 use super::backend::{ApiRef, Authored, Rendered};
 use super::managers;
-use super::paging::Paging;
+use super::paging::Page;
 use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
@@ -143,10 +143,11 @@ pub(crate) async fn list(
     {
         return Err(Status::expired("The resourceVersion for the provided list is too old."));
     }
-    let paging = Paging::of(&asked.query)?;
-    let objects = selection(shell, &resource, namespace, &selector).await?;
-    let (objects, metadata) = paging.page(&objects, version);
-    let objects = if selector.needs_prepared() { objects.to_vec() } else { resource.prepared(shell, objects).await? };
+    let page = fill(shell, &resource, namespace.clone(), &selector, Page::of(&asked.query)?).await?;
+    let is_counted = page.is_first_of_several() && selector.is_empty();
+    let total = if is_counted { Some(shell.backend.count(resource.kind(), namespace).await?) } else { None };
+    let (objects, metadata) = page.finish(version, total);
+    let objects = if selector.needs_prepared() { objects } else { resource.prepared(shell, &objects).await? };
     let mut bytes = match form {
         Form::Table(kind, include) => rows(shell, &resource, &objects, (kind, include), metadata),
         Form::Object | Form::Metadata => items(shell, &resource, &objects, form, &metadata),
@@ -155,28 +156,32 @@ pub(crate) async fn list(
     Ok(bytes_answer(StatusCode::OK, "application/json", bytes))
 }
 
-async fn selection(
+async fn fill(
     shell: &Shell,
     resource: &Shown,
     namespace: Option<Arc<str>>,
     selector: &Selector,
-) -> Result<Vec<Arc<Rendered>>, Status> {
+    mut page: Page,
+) -> Result<Page, Status> {
     let names_namespace = namespace.is_some() || !resource.is_namespaced();
-    let mut objects = match selector.name().filter(|_| names_namespace) {
-        // Clients follow one object by listing it by name. Look it up directly instead of scanning.
-        Some(name) => {
-            let namespace = namespace.unwrap_or_default();
-            let object = ApiRef { kind: resource.kind(), namespace, name: name.into() };
-            shell.backend.get(object).await?.into_iter().collect()
+    while let Some((after, count)) = page.next_read() {
+        let read: Vec<Arc<Rendered>> = match selector.name().filter(|_| names_namespace) {
+            // Clients follow one object by listing it by name. Look it up directly instead of scanning.
+            Some(name) => {
+                let namespace = namespace.clone().unwrap_or_default();
+                let object = ApiRef { kind: resource.kind(), namespace, name: name.into() };
+                shell.backend.get(object).await?.into_iter().collect()
+            }
+            None => shell.backend.list_after(resource.kind(), namespace.clone(), after, count).await?,
+        };
+        let mut objects: Vec<_> = read.iter().filter(|object| selector.may_select(&object.value)).cloned().collect();
+        if selector.needs_prepared() {
+            objects = resource.prepared(shell, &objects).await?;
+            objects.retain(|object| selector.selects(&object.value));
         }
-        None => shell.backend.list(resource.kind(), namespace).await?,
-    };
-    objects.retain(|object| selector.may_select(&object.value));
-    if selector.needs_prepared() {
-        objects = resource.prepared(shell, &objects).await?;
-        objects.retain(|object| selector.selects(&object.value));
+        page.add(&read, objects);
     }
-    Ok(objects)
+    Ok(page)
 }
 
 /// All objects of a list that a selector selects.
@@ -190,7 +195,7 @@ pub(crate) async fn selected(
     namespace: Option<Arc<str>>,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
     let selector = Selector::of(asked, &resource)?;
-    selection(shell, &resource, namespace, &selector).await
+    Ok(fill(shell, &resource, namespace, &selector, Page::whole()).await?.into_objects())
 }
 
 /// Answers a watch.

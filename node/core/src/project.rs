@@ -6,6 +6,7 @@
 //! submodules render one kind each; watches, tables and versions belong to the API.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -147,9 +148,21 @@ impl Projection {
 
     /// All objects of a kind, in one namespace or in all, by namespace and name.
     pub fn list(&self, kind: &Kind, namespace: Option<&str>) -> impl Iterator<Item = (&ApiRef, &Arc<Rendered>)> {
-        let from = ApiRef { kind: kind.clone(), namespace: namespace.unwrap_or_default().into(), name: "".into() };
+        self.list_after(kind, namespace, NameIn::default())
+    }
+
+    /// Those of [`Projection::list`] whose namespace and name come after `after`. The earlier ones cost nothing.
+    pub fn list_after(
+        &self,
+        kind: &Kind,
+        namespace: Option<&str>,
+        after: NameIn,
+    ) -> impl Iterator<Item = (&ApiRef, &Arc<Rendered>)> {
+        let first: NameIn = (namespace.unwrap_or_default().into(), "".into());
+        let from = first.max(after);
+        let from = ApiRef { kind: kind.clone(), namespace: from.0, name: from.1 };
         let (kind, namespace) = (kind.clone(), namespace.map(str::to_owned));
-        let all = self.shown.range(from..).take_while(move |(object, _)| {
+        let all = self.shown.range((Bound::Excluded(from), Bound::Unbounded)).take_while(move |(object, _)| {
             object.kind == kind && namespace.as_deref().is_none_or(|namespace| *object.namespace == *namespace)
         });
         all.filter_map(|(object, offers)| Some((object, &offers.first()?.rendered)))

@@ -25,6 +25,7 @@ use skein_gossip::{NodeId, Now};
 use skein_model::custom::Stored;
 use skein_model::devices::Listed;
 use skein_model::network::address;
+use skein_model::network::endpoints::NameIn;
 use skein_model::release::SECOND_RELEASE;
 use skein_model::{conflicts, request as core};
 use skein_net::NetHandle;
@@ -175,6 +176,24 @@ impl Backend for Daemon {
             node.projection().list(&kind, namespace.as_deref()).map(|(_, rendered)| rendered.clone()).collect()
         })
         .boxed()
+    }
+
+    fn list_after(
+        &self,
+        kind: Kind,
+        namespace: Option<Arc<str>>,
+        after: NameIn,
+        count: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {
+        self.ask(move |node, _| {
+            let rest = node.projection().list_after(&kind, namespace.as_deref(), after);
+            rest.take(count).map(|(_, rendered)| rendered.clone()).collect()
+        })
+        .boxed()
+    }
+
+    fn count(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<usize, Stopped>> {
+        self.ask(move |node, _| node.projection().list(&kind, namespace.as_deref()).count()).boxed()
     }
 
     fn contested(&self, kind: Kind, below: &'static str) -> BoxFuture<'_, Result<Vec<ApiRef>, Stopped>> {

@@ -115,6 +115,15 @@ impl Selector {
         })
     }
 
+    /// Whether the client named no label and no field.
+    pub(super) fn is_empty(&self) -> bool {
+        self.labels.is_empty()
+            && match &self.fields {
+                Fields::BuiltIn(fields) => fields.is_empty(),
+                Fields::Custom(_, fields) => fields.is_empty(),
+            }
+    }
+
     /// The only name that it selects.
     pub(super) fn name(&self) -> Option<&str> {
         match &self.fields {

@@ -329,6 +329,24 @@ fn other_kinds_are_shown_as_they_are_stored() {
 }
 
 #[test]
+fn a_list_goes_on_after_a_name_and_stays_in_its_namespace() {
+    let (mut rig, kind) = (Rig::new(1), Kind::new("Secret"));
+    for name in ["a", "b", "c"] {
+        rig.put(&namespace().child(&kind, name, 1), &json!({"type": "Opaque"}));
+    }
+    rig.refresh(0);
+    let after = |within: Option<&str>, namespace: &str, name: &str| -> String {
+        let rest = rig.projections[0].list_after(&kind, within, (namespace.into(), name.into()));
+        rest.map(|(object, _)| &*object.name).collect()
+    };
+    assert_eq!([after(None, "", ""), after(None, "shop", "a"), after(None, "shop", "bb")], ["abc", "bc", "c"]);
+    assert_eq!(
+        [after(Some("shop"), "a", "z"), after(Some("shop"), "z", ""), after(Some("a"), "", "")],
+        ["abc", "", ""]
+    );
+}
+
+#[test]
 fn status_from_an_external_controller_is_shown() {
     let mut rig = Rig::new(1);
     let service = namespace().child(&Kind::new("Service"), "web", 1);
