@@ -237,6 +237,9 @@ pub(crate) struct DaemonFlags {
     /// A new cluster's address range for pods and Services, such as 10.32.0.0/12 [default: a free range]
     #[arg(long, env = "SKEIN_POD_RANGE", hide_env_values = true, value_name = "CIDR")]
     pub(crate) pod_range: Option<PodRange>,
+    /// How many pods this node takes, up to 250 [default: 110]
+    #[arg(long, env = "SKEIN_MAX_PODS", hide_env_values = true, value_name = "NUMBER", value_parser = units::max_pods)]
+    pub(crate) max_pods: Option<u32>,
     /// The node's name [default: the host name]
     #[arg(long, env = "SKEIN_NAME", hide_env_values = true, value_parser = units::node_name)]
     pub(crate) name: Option<String>,

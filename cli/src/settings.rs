@@ -22,7 +22,7 @@ pub(crate) const ROOT_DATA_DIR: &str = "/var/lib/skein";
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
 /// The keys allowed in the file.
-const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, name, site, roams, trash-days, log, seal-key, passphrase-file, devices";
+const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, max-pods, name, site, roams, trash-days, log, seal-key, passphrase-file, devices";
 /// The environment variable for the passphrase.
 const PASSPHRASE: &str = "SKEIN_PASSPHRASE";
 /// The variables for the flags of the same names.
@@ -76,6 +76,7 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         docker_host: flags.docker_host.or(file.docker_host),
         pod_range: flags.pod_range.or(file.pod_range),
         name: flags.name.or(file.name),
+        max_pods: flags.max_pods.or(file.max_pods),
         site: flags.site.or(file.site),
         roams: flags.roams.or(file.roams),
         trash_days: flags.trash_days.or(file.trash_days),
@@ -194,6 +195,7 @@ struct FileSettings {
     runtime: Option<Runtime>,
     docker_host: Option<String>,
     pod_range: Option<PodRange>,
+    max_pods: Option<u32>,
     name: Option<String>,
     site: Option<String>,
     roams: Option<bool>,
@@ -237,6 +239,10 @@ impl FileSettings {
                 self.docker_host = Some(text(value, wanted)?.to_owned());
             }
             "pod-range" => self.pod_range = Some(text(value, "a range such as \"10.32.0.0/12\"")?.parse()?),
+            "max-pods" => {
+                let pods = value.as_integer().ok_or_else(|| expected("a number of pods", value))?;
+                self.max_pods = Some(units::max_pods(&pods.to_string())?);
+            }
             "name" => self.name = Some(units::node_name(text(value, "a name such as \"node-1\"")?)?),
             "site" => self.site = Some(units::site_name(text(value, "a name such as \"home\"")?)?),
             "trash-days" => {
@@ -307,11 +313,13 @@ mod tests {
     fn every_setting_can_be_in_the_file() {
         let text = "listen = \"[::]:1\"\napi = \"0.0.0.0:2\"\nadvertise = [\"192.0.2.1:3\"]\nruntime = \"docker\"\n\
                     docker-host = \"unix:///d.sock\"\npod-range = \"10.32.0.0/12\"\nname = \"n\"\nlog = \"warn\"\n\
-                    site = \"home\"\nroams = true\ntrash-days = 1\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n\
+                    site = \"home\"\nroams = true\ntrash-days = 1\nmax-pods = 200\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n\
                     devices = { nvidia-shares = 4, named = { coral = { paths = [\"/dev/apex_0\"] } } }\n";
         let settings = read(text).unwrap();
         assert_eq!(settings.advertise, ["192.0.2.1:3".parse().unwrap()]);
         assert_eq!(settings.runtime, Some(Runtime::Docker));
+        assert_eq!(settings.max_pods, Some(200));
+        assert!(read("max-pods = 0").is_err() && read("max-pods = 251").is_err());
         for key in KEYS.split(", ") {
             assert!(text.contains(&format!("{key} = ")), "{key}");
         }

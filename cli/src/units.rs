@@ -90,6 +90,12 @@ pub(crate) fn peer_address(text: &str) -> Result<std::net::SocketAddr, String> {
         .map_err(|_| "give the machine's IP address, such as 203.0.113.7 or 203.0.113.7:7311".to_owned())
 }
 
+/// How many pods a node takes. Its subnet has addresses for only a few more.
+pub(crate) fn max_pods(text: &str) -> Result<u32, String> {
+    let pods = text.parse::<u32>().ok().filter(|pods| (1..=250).contains(pods));
+    pods.ok_or_else(|| format!("expected a number of pods from 1 to 250, found {text}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

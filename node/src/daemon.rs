@@ -95,6 +95,8 @@ pub struct DaemonConfig {
     pub docker_host: Option<String>,
     /// A new cluster's address range for pods and Services; by default a free one.
     pub pod_range: Option<PodRange>,
+    /// How many pods it takes; 110 by default.
+    pub max_pods: Option<u32>,
     /// The node's name; the machine's if there is none.
     pub name: Option<String>,
     /// The node's site; by default it finds that out.

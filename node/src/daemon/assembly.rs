@@ -405,6 +405,7 @@ async fn start_runtime(
     let mut runtime_config =
         RuntimeConfig::new(kind, entry.cluster.to_string(), keys.node_id().to_string(), config.data_dir.clone());
     runtime_config.docker_host.clone_from(&config.docker_host);
+    runtime_config.max_pods = config.max_pods.unwrap_or(runtime_config.max_pods);
     runtime_config.tokens = Some(Arc::new(AccountTokens::new(identity)));
     runtime_config.links = Some(links);
     let runtime = runtime::start(runtime_config, sender).await?;

@@ -157,6 +157,7 @@ mod tests {
                 runtime: RuntimeKind::Process,
                 docker_host: None,
                 pod_range: None,
+                max_pods: None,
                 name: Some(name.to_owned()),
                 site: None,
                 roams: None,
