@@ -10,7 +10,8 @@
 //! 3. Frames get lost, so a request is repeated under the same token. The decider remembers its verdicts, so that a retry gets the original
 //!    one instead of a conflict with itself.
 //! 4. Once the decider has changed or its link was lost, the write may have been applied without a reply. A conflict is then reported as
-//!    uncertain, because a write answered with 409 must have had no effect.
+//!    uncertain, because a write answered with 409 must have had no effect. The same holds if a retry was turned away while an earlier
+//!    attempt has no reply: the decider forgets a request that it turns away.
 //! 5. A request carries its timestamp. It can arrive long after another coordinator has decided it, and must not win over later writes.
 //! 6. A request is sealed, because it may contain secret values.
 //! 7. A client is answered only after the projection is refreshed, so that it can read its own write.
@@ -141,9 +142,28 @@ struct Asked {
     ever: BTreeSet<NodeId>,
     /// A decider may have applied the write without its reply arriving.
     may_be_done: bool,
+    attempts: Attempts,
     /// What it lacked was pushed to the decider already.
     pushed: bool,
     until: Instant,
+}
+
+/// How often a request was sent without a reply, and whether any reply left it undecided (rule 4).
+#[derive(Debug, Default)]
+struct Attempts {
+    unanswered: u32,
+    was_turned_away: bool,
+}
+
+impl Attempts {
+    fn answered(&mut self, verdict: &Verdict) {
+        self.unanswered = self.unanswered.saturating_sub(1);
+        self.was_turned_away |= matches!(verdict, Verdict::NotMine | Verdict::Behind(_));
+    }
+
+    fn leave_doubt(&self) -> bool {
+        self.was_turned_away && self.unanswered > 0
+    }
 }
 
 /// Who decides a write, if it needs a decision.
@@ -174,7 +194,9 @@ impl Decisions {
         }
         let token = self.token();
         let (ever, until, stamp) = (BTreeSet::new(), now.mono + PATIENCE, cx.store.tick(now));
-        let asked = Asked { id, request, stamp, by, at: None, ever, may_be_done: false, pushed: false, until };
+        let attempts = Attempts::default();
+        let asked =
+            Asked { id, request, stamp, by, at: None, ever, may_be_done: false, attempts, pushed: false, until };
         self.asked.insert(token, asked);
         self.consult(cx, now, token);
     }
@@ -200,6 +222,7 @@ impl Decisions {
         asked.may_be_done |= before.is_some_and(|before| before != decider);
         asked.at = Some(decider);
         asked.ever.insert(decider);
+        asked.attempts.unanswered += 1;
         let (request, stamp) = (asked.request.clone(), asked.stamp);
         if decider == cx.me {
             return self.decide_as_of(cx, now, Origin::Here(token), request, Some(stamp));
@@ -230,10 +253,11 @@ impl Decisions {
 
     fn hear_verdict(&mut self, cx: &mut Context<'_>, now: Now, token: u64, from: NodeId, verdict: Verdict) {
         let Some(asked) = self.asked.get_mut(&token) else { return };
+        asked.attempts.answered(&verdict);
         match verdict {
             Verdict::Done(reply) => self.conclude(cx, token, Ok(reply)),
             Verdict::Failed(WriteError::Conflict(key) | WriteError::AlreadyExists(key) | WriteError::NotFound(key))
-                if asked.may_be_done =>
+                if asked.may_be_done || asked.attempts.leave_doubt() =>
             {
                 self.conclude(cx, token, Err(WriteError::Uncertain(key.to_string())));
             }
@@ -253,6 +277,7 @@ impl Decisions {
                         .is_some_and(|object| object.checkpoint().is_some() && object.heads() != seen)
                 {
                     let conflict = Verdict::Failed(WriteError::Conflict(key.clone()));
+                    asked.may_be_done |= asked.attempts.leave_doubt();
                     return self.hear_verdict(cx, now, token, from, conflict);
                 }
                 asked.at = None;
@@ -292,7 +317,7 @@ impl Decisions {
     fn abandon_request(&mut self, cx: &mut Context<'_>, token: u64) {
         let Some(asked) = self.asked.get(&token) else { return };
         let what = asked.request.op.name().map(|name| name.with_incarnation(1).to_string()).unwrap_or_default();
-        let error = if asked.may_be_done || asked.at.is_some() {
+        let error = if asked.may_be_done || asked.attempts.leave_doubt() || asked.at.is_some() {
             WriteError::Uncertain(what)
         } else {
             WriteError::Undecided(match asked.by {
@@ -320,5 +345,22 @@ impl Decisions {
     pub(super) fn send_replies(&mut self, effects: &mut VecDeque<Effect>) {
         let concluded = self.concluded.extract_if(.., |(id, _)| *id < FIRST_OWN_REQUEST);
         effects.extend(concluded.map(|(id, outcome)| Effect::Written(id, outcome)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_in_doubt_only_if_a_retry_was_turned_away_while_an_attempt_has_no_reply() {
+        let leaves_doubt = |sent: u32, replies: &[Verdict]| {
+            let mut attempts = Attempts { unanswered: sent, was_turned_away: false };
+            replies.iter().for_each(|verdict| attempts.answered(verdict));
+            attempts.leave_doubt()
+        };
+        let refusal = || Verdict::Failed(WriteError::Busy);
+        assert!(leaves_doubt(3, &[Verdict::NotMine, refusal()]));
+        assert!(!leaves_doubt(2, &[Verdict::NotMine, refusal()]) && !leaves_doubt(3, &[refusal()]));
     }
 }
