@@ -35,7 +35,9 @@ pub(super) fn check(world: &World) -> Option<String> {
         let Some(object) = store.object(&reply.key) else { continue };
         // Of a value that is taken away and one that is written concurrently the written one stays: a put beats a removal.
         for edit in edits.iter().filter(|edit| edit.value.is_some()) {
-            if !reply.heads.iter().any(|head| is_kept(world, object, &edit.path, head)) {
+            let is_accounted_for =
+                |head| is_kept(world, object, &edit.path, head) || was_removed(world, &edit.path, head);
+            if !reply.heads.iter().any(is_accounted_for) {
                 let shown = object.leaf(&edit.path);
                 return Some(format!(
                     "{} {}: an acknowledged value is gone without a trace: {:?} by {:?}, there is {shown:?}",
@@ -79,6 +81,15 @@ fn is_kept(world: &World, object: &ObjectState, path: &str, write: &WriteId) -> 
     let Some(leaf) = object.leaf(path) else { return true };
     let shown = std::iter::once(leaf.write).chain(leaf.others.iter().map(|other| other.write));
     shown.into_iter().any(|id| descends(object, id, write) || world.oracle.descends(id, write))
+}
+
+/// Whether a user removed the field with a write that had seen this one. A concurrent value may stand in its place.
+fn was_removed(world: &World, path: &str, write: &WriteId) -> bool {
+    world.oracle.acknowledged().any(|(asked, reply)| {
+        let WriteOp::Edit { edits, .. } = &asked.op else { return false };
+        edits.iter().any(|edit| *edit.path == *path && edit.value.is_none())
+            && reply.heads.iter().any(|head| world.oracle.descends(*head, write))
+    })
 }
 
 fn descends(object: &ObjectState, from: WriteId, write: &WriteId) -> bool {

@@ -66,7 +66,8 @@ impl Decisions {
         let about = request_associated_data(&cx.cluster, &from, token);
         let request = match request.open_bytes(cx.store.keyring(), &about) {
             Ok(bytes) => read_request(&bytes),
-            // The key may still arrive, and the requester retries.
+            // The key may still arrive, and the requester retries. An earlier attempt under an earlier key must not be forgotten.
+            Err(SealError::NoKey(_)) if self.decider.answers.contains_key(&(from, token)) => return,
             Err(SealError::NoKey(_)) => return self.send_verdict(cx, now, origin, None, Verdict::NotMine),
             Err(_) => None,
         };
