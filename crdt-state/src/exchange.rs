@@ -257,7 +257,7 @@ impl Store {
     }
 
     /// The changes that a peer with `heads` lacks, preceded by their external values.
-    fn news_since(&self, key: &ObjectKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
+    pub(crate) fn news_since(&self, key: &ObjectKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
         let Some(object) = self.object(key).filter(|_| self.could_live(key)) else { return Vec::new() };
         let changes = object.changes_since(heads);
         let ids = changes.iter().map(|change| change.id).collect();

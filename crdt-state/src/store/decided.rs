@@ -11,12 +11,10 @@ use crate::{Kind, NameKey, ObjectKey, WriteId};
 
 impl Store {
     /// The envelopes that a peer with `heads` lacks for a name: its tombstone, then the current incarnation's changes
-    /// in causal order.
+    /// in causal order, preceded by their external values. Without those the peer could not read the write that it asked for.
     #[must_use]
     pub fn all_since(&self, name: &NameKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
-        let incarnation_key = self.current_incarnation(name);
-        let object = incarnation_key.as_ref().and_then(|key| self.object(key));
-        let news = object.map(|object| object.envelopes_since(heads)).unwrap_or_default();
+        let news = self.current_incarnation(name).into_iter().flat_map(|key| self.news_since(&key, heads));
         self.deletion(name).into_iter().chain(news).collect()
     }
 
@@ -194,6 +192,15 @@ mod tests {
         let over = b.delete(at(3), &key).unwrap();
         again.receive(at(3), &over);
         assert!(!again.has_lost_changes_of(&kind));
+    }
+
+    #[test]
+    fn the_state_of_a_name_includes_its_external_values() {
+        let (mut a, mut b) = fixture::pair(at(1));
+        let key = NameKey::root(&Kind::new("Secret"), "password").with_incarnation(1);
+        a.edit(at(1), &key, &[Edit::set("data.word", Scalar::External("hunter2".into()))], &decided(0)).unwrap();
+        a.all_since(&key.name_key(), &[]).iter().for_each(|envelope| drop(b.receive(at(2), envelope)));
+        assert_eq!(b.json_of(b.object(&key).unwrap())["data"]["word"], "hunter2");
     }
 
     #[test]
