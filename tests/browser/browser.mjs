@@ -112,7 +112,7 @@ export class Visitor {
     return this.page.screenshot({ path: join(this.outDir, `${name}.png`), fullPage: true, caret: 'initial' });
   }
 
-  /** Checks the current page's accessibility and layout, and takes screenshots. */
+  /** Checks the current page's accessibility and layout, and takes screenshots if they are kept. */
   async look(name) {
     const { page } = this;
     await this.seesNo('.loading');
@@ -122,7 +122,7 @@ export class Visitor {
       await this.#switchTo(look);
       const label = [name, ...look].join('-');
       for (const problem of await page.evaluate(inspect)) this.problems.add(`${label}: ${problem}`);
-      await this.screenshot(label);
+      if (process.env.SKEIN_SCREENSHOTS) await this.screenshot(label);
     }
     await this.#switchTo(this.#ownLook ?? LOOKS[0]);
   }

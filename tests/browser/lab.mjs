@@ -6,6 +6,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 /** How long any condition may take. */
 export const PATIENCE_MS = 60_000;
 const POLL_MS = 150;
+/** Whether this is a long series. Otherwise only the short case runs. */
+export const IS_LONG = 'SKEIN_ROUNDS' in process.env;
 
 /** Resolves to the first truthy result of `check`. Errors count as "not yet", and the last one is reported. */
 export async function until(what, check) {

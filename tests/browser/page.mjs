@@ -6,7 +6,7 @@ import { mkdirSync } from 'node:fs';
 import { Visitor, launch } from './browser.mjs';
 import * as changes from './changes.mjs';
 import * as faults from './faults.mjs';
-import { apiOf, endFaults } from './lab.mjs';
+import { IS_LONG, apiOf, endFaults } from './lab.mjs';
 import { merging } from './merging.mjs';
 import { createObjects } from './objects.mjs';
 import * as pages from './pages.mjs';
@@ -50,7 +50,8 @@ const STEPS = [
   ['a machine is cordoned, drained and uncordoned', changes.drain],
   ['differences give both texts back, and merges keep both edits', merging],
   ...atWork('desk', 'admin', 1280),
-  ...atWork('phone', 'phone', 390),
+  // The short case has only the last, which needs none of the others.
+  ...atWork('phone', 'phone', 390).slice(IS_LONG ? 0 : -1),
   ['a revoked phone is signed out', users.phoneIsRevoked],
   ['view sees all that, and no button that would fail', users.viewerAtWork],
   ['a partition appears and heals', faults.partition],

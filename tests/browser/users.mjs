@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import { fault, until } from './lab.mjs';
+import { IS_LONG, fault, until } from './lab.mjs';
 import { APPS, MARKUP } from './objects.mjs';
 
 /** The buttons that change nothing. */
@@ -76,7 +76,7 @@ export async function namespaced({ visit, namespaceLink, api }) {
 
 /** The viewer's link works once, so this is the browser of the step `viewer`. */
 export async function viewerAtWork({ viewing }) {
-  for (const width of [1280, 390]) {
+  for (const width of IS_LONG ? [1280, 390] : [1280]) {
     await viewing.keepWidth(width);
     const look = path => viewing.look(`view-${path.split('/').slice(0, 2).join('-')}`);
     assert.deepEqual(await tour(viewing, WORK_PAGES, look), []);

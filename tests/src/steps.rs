@@ -1,11 +1,16 @@
 //! Named steps of one test that share a lab, since labs are expensive. Each prints its name, duration and result. Later
 //! steps run after a failure, and the test fails at the end, listing the failed steps.
+//!
+//! A step with `[long]` in its name runs only in a long series, so no step without that mark may depend on it.
 
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
 use crate::failure::{Failure, Outcome};
+
+/// In the name of a step that only a long series runs.
+const LONG_ONLY: &str = "[long]";
 
 /// The steps of one test, and which of them failed.
 pub struct Steps {
@@ -26,6 +31,10 @@ impl Steps {
     pub fn run(&mut self, name: &str, step: impl FnOnce() -> Outcome<String>, evidence: impl FnOnce() -> String) {
         let begun = Instant::now();
         say(&format!("-- {name}"));
+        if name.contains(LONG_ONLY) && !is_long() {
+            say("   skipped; tests/long runs it");
+            return;
+        }
         let outcome = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|_| Err(Failure::new("the step panicked")));
         let seconds = begun.elapsed().as_secs_f64();
         self.done += 1;
@@ -57,6 +66,11 @@ impl Steps {
 /// How often to repeat a fault: once, or `SKEIN_ROUNDS` times, which `tests/long` sets.
 pub fn rounds() -> usize {
     std::env::var("SKEIN_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
+}
+
+/// Whether this is a long series, of however many rounds. Otherwise a test runs only its short case.
+pub fn is_long() -> bool {
+    std::env::var_os("SKEIN_ROUNDS").is_some()
 }
 
 /// Prints a line that is seen even when the test runner keeps the output of tests that hold to itself: how long things took

@@ -54,16 +54,16 @@ type Step = fn(&mut Story) -> Outcome<String>;
 
 const STEPS: [(&str, Step); 12] = [
     ("no token", no_token),
-    ("an expired token", expired_token),
-    ("a used-up token, and the same question from another key", used_up_and_replayed),
-    ("a token of another cluster", foreign_token),
-    ("a signed admission of another node", replayed_admission),
-    ("guesses at codes that were read aloud", guesses),
-    ("the key of a removed node", removed_key),
+    ("[long] an expired token", expired_token),
+    ("[long] a used-up token, and the same question from another key", used_up_and_replayed),
+    ("[long] a token of another cluster", foreign_token),
+    ("[long] a signed admission of another node", replayed_admission),
+    ("[long] guesses at codes that were read aloud", guesses),
+    ("[long] the key of a removed node", removed_key),
     ("a member that forges an author", forged_author),
-    ("a member that forges a report of another node", forged_report),
-    ("a member that forges a vote", forged_vote),
-    ("random bytes on every port", random_bytes),
+    ("[long] a member that forges a report of another node", forged_report),
+    ("[long] a member that forges a vote", forged_vote),
+    ("[long] random bytes on every port", random_bytes),
     ("10 000 half-open connections, on two ports", half_open),
 ];
 

@@ -1,5 +1,5 @@
-//! Three applications are backed up to S3, all machines are wiped, and the cluster is restored on one of them. Then bad
-//! input, and restores into the running cluster.
+//! Three applications are backed up to S3, all machines are wiped, and the cluster is restored on one of them. In a long
+//! series then bad input, and restores into the running cluster.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use skein_tests::daemon::{Daemon, Start};
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image::services;
 use skein_tests::lab::Lab;
-use skein_tests::steps::say;
+use skein_tests::steps::{is_long, say};
 use skein_tests::wait::eventually;
 
 mod applications;
@@ -37,6 +37,9 @@ fn a_cluster_and_its_parts_return_from_a_backup() -> Outcome<()> {
     let mut cluster = Cluster::find(lab)?;
     let outcome = (|| {
         step(&mut cluster, "everything answers, to old kubeconfigs too", |cluster| is_as_before(cluster, &address))?;
+        if !is_long() {
+            return Ok(());
+        }
         step(&mut cluster, "bad input names itself and changes nothing", |cluster| bad_input(cluster, &bucket))?;
         step(&mut cluster, "a namespace and an object are restored", |cluster| restore_parts(cluster, &bucket))
     })();

@@ -43,6 +43,7 @@ fn two_machines_with_ipv6_link_local_addresses_alone_are_a_cluster() -> Outcome<
 }
 
 #[test]
+#[ignore = "IPv6 is the short case; tests/long runs it"]
 fn two_machines_with_ipv4_link_local_addresses_alone_are_a_cluster() -> Outcome<()> {
     story("a cable, IPv4 link-local", SelfGiven::Ipv4)
 }

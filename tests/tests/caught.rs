@@ -30,6 +30,7 @@ struct Injected {
 }
 
 #[test]
+#[ignore = "one injected bug is enough for CI; tests/long runs it"]
 fn a_write_that_is_acknowledged_before_it_is_on_a_disk_is_missed() -> Outcome<()> {
     caught(&Injected {
         bug: "ack-before-disk",
@@ -54,6 +55,7 @@ fn a_deletion_that_is_not_spread_is_seen() -> Outcome<()> {
 }
 
 #[test]
+#[ignore = "one injected bug is enough for CI; tests/long runs it"]
 fn a_replica_too_many_is_counted() -> Outcome<()> {
     caught(&Injected {
         bug: "one-too-many",
@@ -77,8 +79,10 @@ fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_b
         output.status.code() == Some(2) && printed.contains("no-such-rule") && printed.contains("ack-before-disk");
     ensure(is_clear && !data.exists(), || format!("{}: {printed}", output.status))?;
     let names = |program: &Path| -> Outcome<bool> {
-        let bytes = std::fs::read(program)?;
-        Ok(bytes.windows(VARIABLE.len()).any(|window| window == VARIABLE.as_bytes()))
+        // The programs are large, and this one is not optimised.
+        let status = Command::new("grep").args(["-qaF", VARIABLE]).arg(program).env("LC_ALL", "C").status()?;
+        ensure(matches!(status.code(), Some(0 | 1)), || format!("grep ended with {status}"))?;
+        Ok(status.success())
     };
     ensure(names(injected_binary()?)?, || format!("{VARIABLE} is not found where it is read"))?;
     ensure(!names(binary()?)?, || {

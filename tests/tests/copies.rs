@@ -7,7 +7,7 @@ use skein_tests::cluster::Cluster;
 use skein_tests::copies::evidence;
 use skein_tests::failure::Outcome;
 use skein_tests::lab::Lab;
-use skein_tests::steps::{Steps, rounds};
+use skein_tests::steps::{Steps, is_long};
 
 mod clients;
 mod databases;
@@ -33,11 +33,12 @@ fn volumes_are_restored_grown_and_moved_and_outlive_four_of_five_machines() -> O
 fn either_of_two_machines_reboots_while_the_databases_run_on_the_other() -> Outcome<()> {
     let cluster = Cluster::form(Lab::with_engines(2)?, 2)?;
     // The other orders take minutes.
-    let steps = if rounds() > 1 { &reboots::STEPS[..] } else { &reboots::STEPS[..reboots::SHORT] };
+    let steps = if is_long() { &reboots::STEPS[..] } else { &reboots::STEPS[..reboots::SHORT] };
     run("reboots", cluster, steps, &clients::DATABASES)
 }
 
 #[test]
+#[ignore = "it needs the machine to itself for minutes; tests/long runs it"]
 fn busy_pods_cause_no_election_and_cost_no_lease() -> Outcome<()> {
     let cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
     run("overload", cluster, &overload::STEPS, &clients::DATABASES)

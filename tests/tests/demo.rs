@@ -26,8 +26,8 @@ fn the_demo_runs_to_its_end_and_leaves_nothing() -> Outcome<()> {
     let (with, without) = (lab.host(1), lab.host(2));
     let log = |host: &Host| std::fs::read_to_string(host.directory.join("demo.log")).unwrap_or_default();
     steps.run("with an engine", || to_the_end(with, "docker"), || log(with));
-    steps.run("without an engine", || to_the_end(without, "process"), || log(without));
-    steps.run("interrupted with an engine", || interrupted(with), || log(with));
+    steps.run("[long] without an engine", || to_the_end(without, "process"), || log(without));
+    steps.run("[long] interrupted with an engine", || interrupted(with), || log(with));
     steps.run("interrupted without an engine", || interrupted(without), || log(without));
     steps.end()
 }

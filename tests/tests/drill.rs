@@ -180,6 +180,7 @@ fn serve(cluster: &Cluster, deployment: &Value) -> Outcome<()> {
 }
 
 #[test]
+#[ignore = "one drill is enough for CI; tests/long runs it"]
 fn a_drill_whose_daemon_is_killed_ends_on_time_and_is_reported() -> Outcome<()> {
     in_cluster(|cluster| {
         serve(cluster, &pinned())?;

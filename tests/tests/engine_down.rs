@@ -45,6 +45,7 @@ const STEPS: [(&str, Step); 3] = [
 ];
 
 #[test]
+#[ignore = "it waits for a minute; tests/long runs it"]
 fn the_engine_of_one_host_is_away_for_a_minute() -> Outcome<()> {
     let mut steps = Steps::of("an engine that is down");
     let cluster = Cluster::form(Lab::with_engines(3)?, 3)?;

@@ -53,7 +53,7 @@ fn five_hosts_outlive_what_happens_to_them() -> Outcome<()> {
     run("after the heal exactly the asked-for replicas run", exactly_the_asked_for_run);
     run("everything that was acknowledged is at every peer", nothing_acknowledged_is_lost);
     run("all peers hold the same, and one more edit changes the hash", all_peers_hold_the_same);
-    run("deleted on one side and scaled on the other is gone on both", deleted_stays_deleted);
+    run("[long] deleted on one side and scaled on the other is gone on both", deleted_stays_deleted);
     run("a write acknowledged by a peer that dies at once survives", acknowledged_writes_survive);
     steps.end()
 }

@@ -24,13 +24,13 @@ type Step = fn(&Cluster) -> Outcome<String>;
 
 const STEPS: [(&str, Step); 9] = [
     ("every node serves an Ingress, and names the client", every_node_serves),
-    ("a rolling update fails no request", rolling_update),
+    ("[long] a rolling update fails no request", rolling_update),
     ("a private host is trusted by the authority that skein ca prints, also a new one", private_host),
     ("both sides of a cut want a certificate, and one order is made", one_order),
-    ("a name that leads nowhere is explained", failed_order),
-    ("a change of the settings ends the wait after a failure", order_after_all),
-    ("a certificate is replaced when a host is added", replaced_certificate),
-    ("a pod takes the port of its node as hostPort, and gives it back", host_port_comes_first),
+    ("[long] a name that leads nowhere is explained", failed_order),
+    ("[long] a change of the settings ends the wait after a failure", order_after_all),
+    ("[long] a certificate is replaced when a host is added", replaced_certificate),
+    ("[long] a pod takes the port of its node as hostPort, and gives it back", host_port_comes_first),
     ("a Service takes the port, and without Ingresses the ports are closed", ports_are_given_up),
 ];
 

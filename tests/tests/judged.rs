@@ -6,10 +6,11 @@ use std::process::{Command, Stdio};
 
 use skein_tests::daemon::binary;
 use skein_tests::failure::{Failure, Outcome, ensure};
-use skein_tests::steps::Steps;
+use skein_tests::steps::{Steps, is_long};
 
 /// Seeds whose faults are of many kinds: cuts, one-way cuts, a lossy link, a killed daemon, hosts switched off.
 const SEEDS: &str = "1..3";
+const SHORT_SEEDS: &str = "1..2";
 /// How long things break with each.
 const SECONDS: &str = "25";
 
@@ -18,7 +19,7 @@ fn the_judge_finds_that_the_promises_held_and_when_they_did_not() -> Outcome<()>
     let mut steps = Steps::of("judged");
     let into = std::env::temp_dir().join(format!("skein-histories-{}", std::process::id()));
     let kept = || format!("the histories and logs are in {}", into.display());
-    steps.run("every promise held under the faults of two seeds", || every_promise_held(&into), kept);
+    steps.run("every promise held under seeded faults", || every_promise_held(&into), kept);
     let history = into.join("1.jsonl");
     let none = String::new;
     steps.run("a history that is judged again is judged the same", || judged(&history, true), none);
@@ -33,7 +34,8 @@ fn the_judge_finds_that_the_promises_held_and_when_they_did_not() -> Outcome<()>
 
 fn every_promise_held(into: &Path) -> Outcome<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_judge"));
-    command.args(["run", SEEDS, "--seconds", SECONDS, "--skein"]).arg(binary()?).arg("--into").arg(into);
+    let seeds = if is_long() { SEEDS } else { SHORT_SEEDS };
+    command.args(["run", seeds, "--seconds", SECONDS, "--skein"]).arg(binary()?).arg("--into").arg(into);
     let output = command.stdin(Stdio::null()).output()?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure(output.status.success(), || format!("{printed}\n{}", String::from_utf8_lossy(&output.stderr)))?;

@@ -1,5 +1,5 @@
 //! An unmodified kubectl against each of three peers in turn: the verbs that a Deployment needs from its first apply to
-//! its last container.
+//! its last container. The short case asks only the first.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +14,7 @@ use serde_json::Value;
 use skein_tests::cluster::Cluster;
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::lab::Lab;
-use skein_tests::steps::{Steps, say};
+use skein_tests::steps::{Steps, is_long, say};
 use skein_tests::wait::eventually;
 
 const PEERS: [usize; 3] = [1, 2, 3];
@@ -50,7 +50,8 @@ fn kubectl_works_against_every_peer() -> Outcome<()> {
     let mut cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
     say(&format!("   kubectl 1.{}", minor_version(&cluster)?));
     let shared = std::cell::RefCell::new(&mut cluster);
-    for peer in PEERS {
+    let asked = if is_long() { PEERS.len() } else { 1 };
+    for peer in PEERS.into_iter().take(asked) {
         for (name, step) in STEPS {
             let run = || step(&shared.borrow(), peer);
             steps.run(&format!("{name}, at h{peer}"), run, || shared.borrow_mut().evidence());

@@ -1,5 +1,6 @@
 //! Every verb of kubectl, with a recent kubectl and with that of Debian 12, at a peer that does not run the pods: what a person
 //! types, its exit code, and what it must print. docs/kubectl.md ends with the table of them, written from this file and held against it.
+//! The short case has only the recent kubectl.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +15,7 @@ use skein_tests::cluster::Cluster;
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::lab::Lab;
 use skein_tests::requirements;
-use skein_tests::steps::{Steps, say};
+use skein_tests::steps::{Steps, is_long, say};
 
 mod rows;
 
@@ -48,7 +49,8 @@ fn the_table_in_the_documentation_is_that_of_these_rows() {
 fn every_verb_does_what_the_table_says() -> Outcome<()> {
     let mut steps = Steps::of("kubectl's verbs");
     let mut cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
-    for kubectl in kubectls()? {
+    let versions = if is_long() { usize::MAX } else { 1 };
+    for kubectl in kubectls()?.into_iter().take(versions) {
         let version = version_of(&kubectl)?;
         say(&format!("-- kubectl 1.{version}"));
         let bench = Bench::new(&cluster, &kubectl, version)?;

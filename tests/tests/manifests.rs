@@ -88,6 +88,7 @@ const PROJECTS: [Project; 3] = [
 ];
 
 #[test]
+#[ignore = "`network` has the short case; tests/long runs it"]
 fn manifests_of_public_projects_work_as_they_are() -> Outcome<()> {
     let mut steps = Steps::of("manifests of public projects");
     let mut cluster = Cluster::form(Lab::with_engines(3)?, 3)?;

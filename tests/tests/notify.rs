@@ -1,5 +1,5 @@
 //! Notifications from both sides of a cut. Each host has a receiver on its own loopback, so one URL serves both sides,
-//! and the test knows who sent what.
+//! and the test knows who sent what. The cut takes over a minute, so the short case has only test messages.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -10,6 +10,7 @@ use serde_json::Value;
 use skein_tests::cluster::{Cluster, log_of};
 use skein_tests::failure::{Outcome, ensure};
 use skein_tests::lab::Lab;
+use skein_tests::steps::is_long;
 use skein_tests::wait::eventually;
 
 const ADDRESS: &str = "127.0.0.1:8099";
@@ -56,24 +57,28 @@ fn each_side_of_a_cut_announces_it_after_a_minute_and_its_end_is_announced_once(
     heard_times(&["1 h1 Troubles that last a minute"], 1)?;
     eventually("h2 to know the target", Duration::from_secs(10), || other.skein_output(&["notify", "test"]))?;
 
-    let begun = ["1 h1 warning: h2 is unreachable.", "2 h2 warning: h1 is unreachable."];
-    cluster.lab().partition(&[1], &[2])?;
-    std::thread::sleep(Duration::from_secs(55));
-    heard_times(&begun, 0)?;
-    eventually("a message from each side", TOLD_WITHIN, || heard_times(&begun, 1))?;
+    if is_long() {
+        let begun = ["1 h1 warning: h2 is unreachable.", "2 h2 warning: h1 is unreachable."];
+        cluster.lab().partition(&[1], &[2])?;
+        std::thread::sleep(Duration::from_secs(55));
+        heard_times(&begun, 0)?;
+        eventually("a message from each side", TOLD_WITHIN, || heard_times(&begun, 1))?;
 
-    let ended = ["over: h1 is unreachable.", "over: h2 is unreachable."];
-    cluster.lab().heal_all()?;
-    eventually("the end of both troubles", TOLD_WITHIN, || heard_times(&ended, 1))?;
-    // A repetition would come at the leader's next look.
-    std::thread::sleep(Duration::from_secs(7));
-    heard_times(&[begun, ended].concat(), 1)?;
+        let ended = ["over: h1 is unreachable.", "over: h2 is unreachable."];
+        cluster.lab().heal_all()?;
+        eventually("the end of both troubles", TOLD_WITHIN, || heard_times(&ended, 1))?;
+        // A repetition would come at the leader's next look.
+        std::thread::sleep(Duration::from_secs(7));
+        heard_times(&[begun, ended].concat(), 1)?;
+    }
 
     let list = other.skein_output(&["notify", "list"])?;
     let id = list.lines().nth(1).and_then(|row| row.split(' ').next()).unwrap_or("?");
     shown.push_str(&other.skein_output(&["notify", "remove", id])?);
     ensure(other.skein_output(&["notify", "test"]).is_err(), || "the target is still there".to_owned())?;
-    let records = cluster.api(2).get("/api/v1/namespaces/kube-system/configmaps/skein-notify")?;
+    // Only a trouble makes the records.
+    let path = if is_long() { "configmaps/skein-notify" } else { "configmaps" };
+    let records = cluster.api(2).get(&format!("/api/v1/namespaces/kube-system/{path}"))?;
     let public = format!("{shown}{list}{records}{}{}", log_of(cluster.lab(), 1), log_of(cluster.lab(), 2));
     ensure(!public.contains(SECRET), || format!("the URL is shown: {public}"))
 }

@@ -20,6 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[test]
+#[ignore = "`copies` has the short case; tests/long runs it"]
 fn a_database_whose_host_is_cut_off_moves_with_its_rows_and_is_never_up_twice() -> Outcome<()> {
     let mut cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
     deploy(&cluster)?;

@@ -46,6 +46,7 @@ const STEPS: [(&str, Step); 5] = [
 ];
 
 #[test]
+#[ignore = "`removal` has the short case; tests/long runs it"]
 fn whoever_was_removed_apart_is_out_everywhere_after_the_heal() -> Outcome<()> {
     let mut steps = Steps::of("removal apart");
     let cluster = Cluster::form(Lab::build(0, 6)?, 5)?;

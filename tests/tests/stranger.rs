@@ -108,7 +108,8 @@ fn a_stranger_never_receives_the_canary() -> Outcome<()> {
     steps.run("the canary is there for those who may see it", || seen_by_members(&shared.borrow()), evidence);
     steps.run("every URL without a token", || every_url(&shared.borrow(), None), evidence);
     for authorization in ["Bearer ", "Bearer nonsense", "Basic cm9vdDpyb290", "Bearer eyJhbGciOiJub25lIn0.e30."] {
-        let name = format!("every URL with `Authorization: {authorization}`");
+        let mark = if authorization == "Bearer nonsense" { "" } else { "[long] " };
+        let name = format!("{mark}every URL with `Authorization: {authorization}`");
         steps.run(&name, || every_url(&shared.borrow(), Some(authorization)), evidence);
     }
     steps.run("writes without a token change nothing", || writes_change_nothing(&shared.borrow()), evidence);

@@ -28,6 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 #[test]
+#[ignore = "takes minutes; tests/long runs it"]
 fn each_command_prints_what_the_page_shows() -> Outcome<()> {
     let steps = page::read(PAGE, EXAMPLES)?;
     requirements::check(true)?;

@@ -16,7 +16,7 @@ use skein_tests::engine::{Container, Engine};
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image::services;
 use skein_tests::manifests::apps;
-use skein_tests::steps::{rounds, say};
+use skein_tests::steps::{is_long, rounds, say};
 use skein_tests::wait::{eventually, median_and_worst};
 use skein_tests::{daemon, leftovers};
 
@@ -93,7 +93,8 @@ fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
         all_vote(cluster)?;
         std::thread::sleep(CALM);
     }
-    for _ in 0..3 * rounds() {
+    let kills = if is_long() { 3 * rounds() } else { 1 };
+    for _ in 0..kills {
         let host = cluster.lab().host(placement.primary);
         let old = processes(host, &[WORKER]);
         ensure(old.len() == DATABASES.len(), || format!("the workers are {old:?}"))?;
@@ -139,6 +140,11 @@ fn replace_daemon(cluster: &mut Cluster, number: usize, program: &Path) -> Outco
     flowing(cluster).map(drop)
 }
 
+/// The short case has a cut and a power cut.
+fn fault_count() -> usize {
+    if is_long() { 3 * rounds() } else { 2 }
+}
+
 fn faults(cluster: &mut Cluster) -> Outcome<String> {
     // These only name the sockets, so they serve for an engine that was started again too.
     let engines: Vec<Engine> = cluster.lab().hosts().iter().filter_map(|host| Engine::find(&host.directory)).collect();
@@ -155,7 +161,7 @@ fn faults(cluster: &mut Cluster) -> Outcome<String> {
         let (name, count, (median, worst)) = (fault.name(), times.len(), median_and_worst(times));
         say(&format!("   {name}, {count} times: PostgreSQL committed after {median:.1} s, at worst {worst:.1} s"));
     }
-    Ok(format!("{} faults, {looks} looks at the engines", 3 * rounds()))
+    Ok(format!("{} faults, {looks} looks at the engines", fault_count()))
 }
 
 /// How often it looked.
@@ -177,7 +183,7 @@ fn watch(engines: &[Engine], is_over: &AtomicBool) -> Outcome<usize> {
 
 fn all_faults(cluster: &mut Cluster) -> Outcome<BTreeMap<Fault, Vec<Duration>>> {
     let mut times: BTreeMap<Fault, Vec<Duration>> = BTreeMap::new();
-    for number in 1..=3 * rounds() {
+    for number in 1..=fault_count() {
         let fault = Fault::numbered(number);
         let what = format!("fault {number}, {}", fault.name());
         let took = suffer(cluster, fault).map_err(|failure| failure.while_doing(&what))?;

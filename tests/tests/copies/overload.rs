@@ -15,7 +15,7 @@ use super::{Step, log_of};
 
 const ALL: [usize; 3] = [1, 2, 3];
 const BUSY_PER_CORE: usize = 40;
-/// Twice as long as a lease; in a long series three minutes.
+/// Twice as long as a lease; with several rounds three minutes.
 const SHORT: Duration = Duration::from_secs(20);
 const LONG: Duration = Duration::from_secs(180);
 

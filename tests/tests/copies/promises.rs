@@ -34,13 +34,13 @@ pub(super) const STEPS: [(&str, Step); 12] = [
     ("a copy is read without skein", read_by_hand),
     ("ReadWriteMany is refused by name", many_writers),
     ("a claim is cloned and deleted, its copies go, and its snapshot is restored", snapshot),
-    ("a retained volume outlives its claim, and another claim gets its files", retained),
-    ("a drain waits for the only copy of a volume that no pod uses", drain_idle),
+    ("[long] a retained volume outlives its claim, and another claim gets its files", retained),
+    ("[long] a drain waits for the only copy of a volume that no pod uses", drain_idle),
     ("a volume grows", grow),
-    ("a full disk holds writes and reports", full_disk),
+    ("[long] a full disk holds writes and reports", full_disk),
     ("a drained node hands over its pod and its copy", drain),
     ("an annotation moves a copy", choose_nodes),
-    ("the only whole copy cannot leave, and one that is behind needs consent", behind),
+    ("[long] the only whole copy cannot leave, and one that is behind needs consent", behind),
     ("one survivor of five is enough", survivor),
 ];
 

@@ -15,8 +15,8 @@ use super::*;
 
 pub(super) const STEPS: [(&str, Step); 3] = [
     ("a line that drops for ten seconds starts no pod", short),
-    ("after a longer cut both sites have carried on, and merge", long),
-    ("the only relay dies, and the sites that have punched stay linked", relay_dies),
+    ("[long] after a longer cut both sites have carried on, and merge", long),
+    ("[long] the only relay dies, and the sites that have punched stay linked", relay_dies),
 ];
 
 /// Every container that the engines have, of pods without a volume.

@@ -30,7 +30,7 @@ const VOTE_PORT: u16 = 31000;
 const RESULT_PORT: u16 = 31001;
 
 pub(super) const STEPS: [(&str, Step); 2] =
-    [("the guestbook keeps what a guest writes", guestbook), ("the voting app counts votes", voting)];
+    [("the guestbook keeps what a guest writes", guestbook), ("[long] the voting app counts votes", voting)];
 
 fn guestbook(cluster: &mut Cluster) -> Outcome<String> {
     for number in MEMBERS {

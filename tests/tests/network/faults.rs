@@ -32,13 +32,13 @@ pub(super) struct Fault {
 pub(super) const ALL: [Fault; 9] = [
     Fault { name: "a rolling update fails no request", within_s: 0, happens: update, is_mended: nothing },
     Fault { name: "nor do daemons that crash and start again", within_s: 0, happens: restart, is_mended: nothing },
-    Fault { name: "nor does a new program on every host", within_s: 0, happens: upgrade, is_mended: nothing },
-    Fault { name: "the network's process is killed", within_s: 2, happens: kill_processes, is_mended: nothing },
-    Fault { name: "the firewall is reloaded", within_s: 2, happens: reload, is_mended: nothing },
-    Fault { name: "a host gets another address", within_s: 15, happens: move_away, is_mended: move_back },
+    Fault { name: "[long] nor does a new program on every host", within_s: 0, happens: upgrade, is_mended: nothing },
+    Fault { name: "[long] the network's process is killed", within_s: 2, happens: kill_processes, is_mended: nothing },
+    Fault { name: "[long] the firewall is reloaded", within_s: 2, happens: reload, is_mended: nothing },
+    Fault { name: "[long] a host gets another address", within_s: 15, happens: move_away, is_mended: move_back },
     Fault { name: "a host is cut off", within_s: 5, happens: cut, is_mended: heal },
-    Fault { name: "Docker is restarted", within_s: 60, happens: restart_engine, is_mended: nothing },
-    Fault { name: "a host loses its power", within_s: 5, happens: power_off, is_mended: power_on },
+    Fault { name: "[long] Docker is restarted", within_s: 60, happens: restart_engine, is_mended: nothing },
+    Fault { name: "[long] a host loses its power", within_s: 5, happens: power_off, is_mended: power_on },
 ];
 
 impl Fault {

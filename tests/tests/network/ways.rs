@@ -14,7 +14,7 @@ const TABLE: &str = "inet skeinlabtunnel";
 
 pub(super) const STEPS: [(&str, Step); 2] = [
     ("a policy keeps pods from each other, and skein names it", a_policy_is_between),
-    ("a firewall between two hosts is found out", a_firewall_is_between),
+    ("[long] a firewall between two hosts is found out", a_firewall_is_between),
 ];
 
 /// The first member's diagnosis of the network path from a pod.
