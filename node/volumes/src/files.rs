@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, Whence, lseek};
 
 use crate::blocks::{PIECE_BYTES, is_zero};
 
@@ -51,6 +51,14 @@ pub(crate) fn zero(file: &File, bytes: &Range<u64>) -> io::Result<()> {
             .step_by(PIECE_BYTES)
             .try_for_each(|at| file.write_all_at(&vec![0; PIECE_BYTES.min((bytes.end - at) as usize)], at)),
         other => Ok(other?),
+    }
+}
+
+/// Whether the file system says that a range has no blocks. This moves the file's offset.
+pub(crate) fn is_hole(file: &File, bytes: &Range<u64>) -> bool {
+    match lseek(file, bytes.start.cast_signed(), Whence::SeekData) {
+        Ok(data) => data.cast_unsigned() >= bytes.end,
+        Err(errno) => errno == Errno::ENXIO,
     }
 }
 

@@ -22,6 +22,7 @@ use std::sync::{Mutex, PoisonError, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::blocks::{self, PIECE_BYTES, by_extent, span};
+use crate::primary::is_disk_full;
 use crate::{EXTENT_BYTES, MAX_BYTES, files, invalid, lock, redo};
 
 pub(crate) const DATA: &str = "data";
@@ -40,6 +41,8 @@ const STAMPS_AT: u64 = 4096;
 /// How many extents a sequential writer opens at once, with one sync.
 const OPEN_AHEAD: usize = 8;
 const STRIPES: usize = 64;
+/// A small write across a multiple of this fills a hole up to the next one. It divides an extent.
+const FILL_BYTES: u64 = 256 << 10;
 
 /// What a copy is good for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,13 +223,33 @@ impl Store {
         by_extent(&range).try_for_each(|(extent, part)| {
             self.open_extent(extent as usize)?;
             let _stripe = self.stripes[extent as usize % STRIPES].write().unwrap_or_else(PoisonError::into_inner);
-            self.data.write_all_at(&bytes[(part.start - offset) as usize..][..blocks::len(&part)], part.start)
+            self.data.write_all_at(&bytes[(part.start - offset) as usize..][..blocks::len(&part)], part.start)?;
+            if bytes.len() <= PIECE_BYTES { self.fill_after(&part) } else { Ok(()) }
         })?;
         // Otherwise the next flush would find all of a large file still to be written.
         if bytes.len() > PIECE_BYTES {
             skein_kernel::start_writeback(&self.data, offset, bytes.len() as u64);
         }
         Ok(())
+    }
+
+    /// Gives blocks to the hole after a write, which is likely to go on there, as a journal does. A flush that has to allocate also
+    /// commits the host's journal; now only one in many does. The caller holds the extent's stripe.
+    fn fill_after(&self, written: &Range<u64>) -> io::Result<()> {
+        let ahead = written.end..written.end.next_multiple_of(FILL_BYTES);
+        if ahead.is_empty() || written.start.next_multiple_of(FILL_BYTES) >= written.end {
+            return Ok(());
+        }
+        if !files::is_hole(&self.data, &ahead) {
+            return Ok(());
+        }
+        // What is read is written back, so a file system that is wrong about its holes loses nothing.
+        let mut bytes = vec![0; blocks::len(&ahead)];
+        self.data.read_exact_at(&mut bytes, ahead.start)?;
+        match self.data.write_all_at(&bytes, ahead.start) {
+            Err(error) if is_disk_full(&error) => Ok(()),
+            other => other,
+        }
     }
 
     pub(crate) fn zero(&self, range: &Range<u64>) -> io::Result<()> {

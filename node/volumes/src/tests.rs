@@ -297,3 +297,20 @@ fn a_copy_from_the_trash_keeps_its_committed_catch_up_and_is_replicated_from_the
     assert_eq!(second.content(), first.content());
     assert_eq!(fs::read_to_string(second.copy().join("name")).unwrap(), "heir");
 }
+
+#[test]
+fn filling_the_hole_after_a_small_write_changes_no_content() {
+    let machine = Machine::with_first_copy(1);
+    let store = Store::open(&machine.copy(), 0).unwrap();
+    let mut expected = store.read_extent(1).unwrap();
+    // Before other data, before a hole, across a border, and at the end of the extent.
+    for (at, blocks) in [(8192, 1), (0, 1), (256 << 10, 1), ((1 << 20) - 4096, 2), (expected.len() - 4096, 1)] {
+        let bytes = vec![7; blocks * 4096];
+        store.write(EXTENT_BYTES + at as u64, &bytes).unwrap();
+        expected[at..][..bytes.len()].copy_from_slice(&bytes);
+    }
+    assert!(store.read_extent(1).unwrap() == expected);
+    let data = fs::File::open(machine.copy().join(DATA)).unwrap();
+    let is_hole = |at: u64| files::is_hole(&data, &(EXTENT_BYTES + at..EXTENT_BYTES + at + BLOCK_BYTES));
+    assert!(!is_hole(508 << 10));
+}
