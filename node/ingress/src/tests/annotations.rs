@@ -150,6 +150,7 @@ async fn a_visitor_cannot_have_the_service_decide_about_another_site() {
 }
 
 #[tokio::test]
+#[ignore = "it waits for half a minute; tests/long runs it"]
 async fn an_upload_outlasts_a_backend_that_pauses_for_longer_than_a_machine_may_be_silent() {
     const BYTES: usize = 32 << 20;
     let (listener, port) = listen().await;

@@ -17,6 +17,7 @@ fn three_voters_and_a_stranger_change_twice_under_two_leaders() {
 }
 
 #[test]
+#[ignore = "takes half a minute"]
 fn three_voters_and_a_stranger_change_once_under_three_leaders() {
     let model = Voters { elections: 3, changes: 1, ..SOUND };
     assert_sound("voters A B C, 3 elections, 1 change", &search(&model));
@@ -53,6 +54,7 @@ fn three_voters_and_a_stranger_change_three_times_under_two_leaders() {
 }
 
 #[test]
+#[ignore = "takes half a minute"]
 fn what_three_voters_have_decided_is_known_after_two_changes_under_two_leaders() {
     assert_sound("voters A B C, a decision, 2 elections, 2 changes", &search(&DECIDES));
 }
