@@ -30,8 +30,8 @@ pub(super) async fn run(client: Client, flags: UndoFlags) -> Result<(), Failure>
     if !is_json {
         print_lines(plan_lines(&planned))?;
     }
+    warn(&planned.warnings);
     if dry_run || is_refused || planned.steps.is_empty() {
-        warn(&planned.warnings);
         return end(&planned, is_json.then_some(&answer), is_refused);
     }
     confirm("Go ahead?", yes)?;
@@ -42,7 +42,8 @@ pub(super) async fn run(client: Client, flags: UndoFlags) -> Result<(), Failure>
     if !is_json && (&made.steps, &made.missing) != (&planned.steps, &planned.missing) {
         print_lines([vec!["Things have changed meanwhile.".to_owned()], plan_lines(&made)].concat())?;
     }
-    warn(&made.warnings);
+    let new: Vec<String> = made.warnings.iter().filter(|it| !planned.warnings.contains(it)).cloned().collect();
+    warn(&new);
     end(&made, is_json.then_some(&answer), !made.done)
 }
 

@@ -8,6 +8,7 @@
 //! 3. An undo compares values, not writes. So it can be repeated after an interruption, and follow the undo of a later operation.
 
 mod cuts;
+mod forgotten;
 mod helm;
 mod history;
 mod kinds;
@@ -22,6 +23,7 @@ pub mod trash;
 pub mod undo;
 
 pub use cuts::{Cut, Cuts};
+pub use forgotten::Forgotten;
 pub use history::{History, Snapshot};
 pub use kinds::{Name, is_recorded};
 pub use object::{Fields, Object, Write};

@@ -42,7 +42,7 @@ pub struct Write {
     pub message: String,
     pub(crate) session: Option<Session>,
     pub(crate) is_creation: bool,
-    dependencies: Vec<WriteId>,
+    pub(crate) dependencies: Vec<WriteId>,
     pub(crate) edits: Vec<FieldEdit>,
 }
 

@@ -13,7 +13,7 @@ use skein_gossip::{Instant, Keypair, Now};
 use skein_model::custom::{self, Stored};
 
 use crate::undo::{Action, Plan, rewrite_uids};
-use crate::{History, Name, Policy, Session, Snapshot, Trash};
+use crate::{Forgotten, History, Name, Policy, Session, Snapshot, Trash};
 
 mod merges;
 mod trash;

@@ -185,7 +185,7 @@ impl<'a> Effect<'a> {
 }
 
 impl History {
-    /// Plans the undo of an operation.
+    /// Plans the undo of an operation, as far as objects remember it. [`History::forgotten`] names those that may not.
     #[must_use]
     pub fn undo(&self, operation: &Operation) -> Plan {
         let deleted = self.objects.iter().filter(|it| it.deleted_ms.is_some() || it.deletion().is_some());

@@ -97,6 +97,8 @@ impl Undo {
         }
         (self.request.id, self.session.undoes) = (Some(item.id.clone()), Some(item.id.clone()));
         let mut plan = view.history.undo(operation);
+        let forgotten = view.history.forgotten(operation, &|object| view.may_read(object));
+        plan.missing.extend(forgotten.missing);
         for step in std::mem::take(&mut plan.steps) {
             match self.check(&view, &plan, &step).await {
                 Ok(()) => plan.steps.push(step),
@@ -104,7 +106,7 @@ impl Undo {
             }
         }
         let (steps, left_alone) = (plan.steps.iter().map(Into::into).collect(), plan.left_alone.clone());
-        let (missing, warnings) = (plan.missing.clone(), view.warnings);
+        let (missing, warnings) = (plan.missing.clone(), [view.warnings, forgotten.warnings].concat());
         Ok((plan, Undone { operation: item, steps, left_alone, missing, warnings, done: false }))
     }
 

@@ -118,3 +118,62 @@ fn blame_and_diff_name_each_field_of_a_custom_object() {
     let diff = json!(history.diff(machine.now.wall_ms, &|_| true).items);
     assert_eq!(diff[0]["fields"], json!([{"path": "spec.b", "from": "1", "to": "2"}]));
 }
+
+const BUSY: &str = "ConfigMap/shop/busy";
+
+/// Writes an object so often that it drops what came before, each time as another operation. Returns the last one.
+fn write_often(machine: &mut Machine, user: &str) -> String {
+    let mut id = String::new();
+    for n in 0..100 {
+        id = machine.begin(user);
+        machine.patch(&name(BUSY), &json!({"data": {"n": n.to_string()}}));
+    }
+    id
+}
+
+/// An operation that removes a key from one ConfigMap and creates another.
+fn two_writes() -> (Machine, String) {
+    let mut machine = Machine::alone();
+    machine.put("Namespace/lab", &json!({"spec": {"a": 1}}));
+    machine.put(BUSY, &json!({"data": {"n": "first", "removed": "x"}}));
+    let id = machine.begin("ann");
+    machine.put(BUSY, &json!({"data": {"n": "first"}}));
+    machine.put("ConfigMap/shop/quiet", &json!({"data": {"a": "b"}}));
+    (machine, id)
+}
+
+fn forgotten(machine: &Machine, id: &str, may_read: bool) -> Forgotten {
+    let history = machine.history();
+    history.forgotten(history.operations().iter().find(|operation| operation.id == id).unwrap(), &|_| may_read)
+}
+
+#[test]
+fn an_object_that_has_forgotten_its_part_of_an_operation_is_missing() {
+    let (mut machine, id) = two_writes();
+    write_often(&mut machine, "bob");
+    assert_eq!(steps(&machine.plan(&id)), ["Delete ConfigMap shop/quiet"]);
+    for (may_read, start) in [(true, "ConfigMap shop/busy was written"), (false, "an object that you may not read")] {
+        let Forgotten { missing, warnings } = forgotten(&machine, &id, may_read);
+        assert!(matches!(&missing[..], [line] if line.starts_with(start)) && warnings.is_empty(), "{missing:?}");
+    }
+}
+
+#[test]
+fn writes_by_controllers_raise_no_suspicion() {
+    let (mut machine, id) = two_writes();
+    write_often(&mut machine, "system:operator");
+    assert_eq!(steps(&machine.plan(&id)), ["Change ConfigMap shop/busy", "Delete ConfigMap shop/quiet"]);
+    assert_eq!(forgotten(&machine, &id, true), Forgotten::default());
+}
+
+#[test]
+fn a_busy_object_does_not_stop_an_undo_in_another_namespace_or_of_a_later_operation() {
+    let (mut machine, _) = two_writes();
+    let elsewhere = machine.begin("ann");
+    machine.put("ConfigMap/lab/a", &json!({"data": {"a": "b"}}));
+    let later = write_often(&mut machine, "bob");
+    write_often(&mut machine, "system:operator");
+    let Forgotten { missing, warnings } = forgotten(&machine, &elsewhere, true);
+    assert_eq!((missing.len(), warnings.len()), (0, 1));
+    assert_eq!(forgotten(&machine, &later, true), Forgotten::default());
+}
