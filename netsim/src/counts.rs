@@ -47,6 +47,8 @@ pub enum Excuse {
     OtherFault,
     /// A pod that uses the volume was placed at that site.
     PodElsewhere,
+    /// A value may stem from a request whose timestamp no reply has told.
+    WriterUnknown,
 }
 
 impl fmt::Display for Excuse {
