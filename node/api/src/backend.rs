@@ -4,7 +4,6 @@
 //! its runtime.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,9 +21,9 @@ use skein_model::network::endpoints::NameIn;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
 pub use skein_model::request::TokenRole;
 use skein_model::request::{WriteError, WriteReply, WriteRequest};
+pub use skein_streams::{Duplex, PeerStream};
 use skein_web::status::drill::Forecast;
 use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue, Place, SiteFacts};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast;
 
 use crate::invitation::InvitationStatus;
@@ -194,14 +193,6 @@ pub type Past = (skein_history::Snapshot, Vec<(NodeId, String)>);
 
 /// A log's chunks, until the container exits or the reader disconnects.
 pub type LogStream = BoxStream<'static, std::io::Result<Bytes>>;
-
-/// A byte stream to a peer.
-pub type PeerStream = Pin<Box<dyn Duplex>>;
-
-/// Both directions of a byte stream.
-pub trait Duplex: AsyncRead + AsyncWrite + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
 
 /// Why a log is unavailable. The message is for the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

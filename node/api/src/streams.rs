@@ -1,55 +1,42 @@
 //! `exec`, `attach` and `portforward`: validates the request, finds the pod's node, and upgrades the connection to the
-//! client's protocol. Between peers, all sessions use one protocol.
-//!
-//! | client | asks by | dialect |
-//! |---|---|---|
-//! | kubectl from 1.31, kube-rs, Python | WebSocket `v5.channel.k8s.io`, `v4.channel.k8s.io` | [`channels`] |
-//! | older kubectl, and newer after a refusal | an upgrade to SPDY/3.1 | [`spdy`] |
-//! | kubectl from 1.31, for ports | WebSocket `SPDY/3.1+portforward.k8s.io` | SPDY in messages |
-//! | kube-rs, Python, for ports | WebSocket `v4.channel.k8s.io`, `?ports=` | two channels for each port |
-//! | kr8s, and clients that name no protocol | WebSocket | the same channels |
-//! | consoles in browsers | WebSocket `base64.channel.k8s.io`, `v4.base64.channel.k8s.io` | the same in letters |
+//! client's protocol. The protocols are in `skein-streams`.
 
-pub mod channels;
 mod connect;
-mod containers;
-mod forward;
-pub mod frame;
-pub mod node_side;
-pub mod request;
-pub mod session;
-pub mod spdy;
 
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
-use axum::extract::ws::{WebSocket, WebSocketUpgrade};
+use axum::extract::ws::WebSocketUpgrade;
 use axum::http::{HeaderValue, Request, Response, StatusCode, header};
+use futures::future::BoxFuture;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use skein_gossip::NodeId;
 use skein_kube::authorize::Action;
 use skein_kube::resource::{PODS, Subresource};
 use skein_kube::status::Status;
 use skein_model::release::THIRD_RELEASE;
 use skein_runtime::{ExecOptions, SessionError, StdStreams};
-use tokio::io::{AsyncRead, AsyncWrite};
+use skein_streams::forward::{self, PORTS_LIMIT, Target};
+use skein_streams::{Client, PeerStream, serve_socket, serve_spdy};
+pub use skein_streams::{channels, frame, node_side, request, session, spdy};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::connect::connect;
-use self::forward::Target;
 use self::request::{SessionRequest, Wanted};
-use self::session::{OpenError, Session};
+use self::session::{Nodes, OpenError};
 use self::spdy::Expected;
 use super::admit::built_in;
 use super::answer::{Answer, too_many};
-use super::backend::{ApiRef, Rendered};
+use super::backend::{ApiRef, Backend, Rendered};
 use super::logs;
 use super::query::Query;
 use super::routes::ApiRequest;
 use super::shell::{Call, Shell};
+use super::stream_kind::StreamKind;
 
 /// The limit on clients with sessions through this peer; further ones must retry.
 pub const CLIENTS_LIMIT: usize = 256;
@@ -89,16 +76,42 @@ pub async fn serve(
     let permit = shell.sessions.clone().try_acquire_owned().map_err(busy)?;
     let node = pod.value["spec"]["nodeName"].as_str().unwrap_or_default();
     let node = logs::node_id(shell, node, &pod.value).await?;
+    let nodes = Peers(shell.backend.clone());
     let client = if forwards {
-        let target = Arc::new(Target { backend: shell.backend.clone(), node, pod: request });
+        let target = Arc::new(Target { nodes: Box::new(nodes), node, pod: request });
         // Inside SPDY each connection names its port.
-        let ports = if upgrade.is_spdy() { Vec::new() } else { forward::ports(&asked.query)? };
+        let ports = if upgrade.is_spdy() { Vec::new() } else { ports(&asked.query)? };
         Client::Ports(target, ports)
     } else {
         let expected = expected(&request.wanted, asked.query.flag("tty")?);
-        Client::Terminal(session::open(&*shell.backend, node, &request).await?, expected)
+        Client::Terminal(session::open(&nodes, node, &request).await.map_err(|error| refusal(&error))?, expected)
     };
     Ok(upgrade.begin(shell, asked.call, client, permit))
+}
+
+/// Reaches the nodes of pods through the backend.
+struct Peers(Arc<dyn Backend>);
+
+impl Nodes for Peers {
+    fn connect(&self, node: NodeId) -> BoxFuture<'_, Result<PeerStream, OpenError>> {
+        Box::pin(async move {
+            let opened = self.0.open_peer(node, StreamKind::Session.header().into()).await;
+            opened.map_err(|error| OpenError::Unreachable(error.to_string()))
+        })
+    }
+
+    fn explain<'a>(&'a self, node: NodeId, why: &'a str) -> BoxFuture<'a, String> {
+        Box::pin(logs::on_node(&*self.0, node, "the pod", why))
+    }
+}
+
+fn refusal(error: &OpenError) -> Status {
+    let message = error.to_string();
+    match error {
+        OpenError::Refused(SessionError::Busy(_)) => too_many(message, 1),
+        OpenError::Refused(_) => Status::new(500, "InternalError", message),
+        OpenError::Unreachable(_) => Status::unavailable(message, 1),
+    }
 }
 
 /// Shows the session's options to webhooks and policies.
@@ -138,14 +151,6 @@ async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wante
     let creates =
         Action::Resource { verb: "create", group: "", resource: "pods", subresource: "", namespace, name: "" };
     super::access::permit(shell, &asked.call.caller.user, &creates).await
-}
-
-/// The session that a client gets after the upgrade.
-enum Client {
-    /// A process, and which streams of it the client promised to open.
-    Terminal(Session, Expected),
-    /// Ports of a pod: these, or those that the client names.
-    Ports(Arc<Target>, Vec<u16>),
 }
 
 /// The protocol that a client's connection upgrades to.
@@ -253,34 +258,21 @@ async fn websocket(call: &Call, on: OnUpgrade, protocols: &[&'static str]) -> Re
     Err(Status::bad_request(message))
 }
 
-async fn serve_socket(client: Client, socket: WebSocket, is_spdy: bool, stop: &CancellationToken) {
-    match client {
-        Client::Terminal(session, _) => {
-            let (reader, writer) = channels::split(socket);
-            session::run(session, reader, writer, stop).await;
-        }
-        Client::Ports(target, _) if is_spdy => forward::over_tunnel(target, socket, stop).await,
-        Client::Ports(target, ports) => forward::over_channels(target, socket, &ports, stop).await,
+/// The ports that a query names.
+///
+/// # Errors
+/// When it names none, too many, or an invalid one.
+fn ports(query: &Query) -> Result<Vec<u16>, Status> {
+    let named = query.iter().filter(|(name, _)| *name == "ports").flat_map(|(_, list)| list.split(','));
+    let mut ports = Vec::new();
+    for text in named {
+        let port = text.trim().parse().ok().filter(|port| *port > 0);
+        ports.push(port.ok_or_else(|| Status::bad_request(format!("unable to parse \"{text}\" as a port")))?);
     }
-}
-
-async fn serve_spdy<S>(client: Client, io: S, stop: &CancellationToken)
-where
-    S: AsyncRead + AsyncWrite + Send + 'static,
-{
-    match client {
-        Client::Terminal(session, expected) => {
-            let (reader, out, writing) = spdy::split(io);
-            let streams = tokio::select! {
-                streams = spdy::wait_for_streams(reader, out, expected) => streams,
-                () = stop.cancelled() => None,
-            };
-            if let Some((reader, writer)) = streams {
-                session::run(session, reader, writer, stop).await;
-            }
-            writing.finish().await;
-        }
-        Client::Ports(target, _) => forward::over_spdy(target, io, stop).await,
+    match ports.len() {
+        0 => Err(Status::bad_request("query parameter \"ports\" is required")),
+        1..=PORTS_LIMIT => Ok(ports),
+        _ => Err(Status::bad_request(format!("one connection forwards {PORTS_LIMIT} ports at most"))),
     }
 }
 
@@ -318,7 +310,7 @@ fn session_request(pod: &Value, query: &Query, part: Subresource) -> Result<Sess
 
 /// Says why a container does not run, if its node has said so.
 fn not_running(pod: &Value, container: &str) -> Status {
-    let mut status = Status::from(OpenError::Refused(SessionError::NotRunning(container.to_owned())));
+    let mut status = refusal(&OpenError::Refused(SessionError::NotRunning(container.to_owned())));
     let state = status_of(pod, container).map_or(&Value::Null, |status| &status["state"]);
     if let Some(reason) = state["waiting"]["reason"].as_str().or(state["terminated"]["reason"].as_str()) {
         let [name, namespace] = ["name", "namespace"].map(|field| pod["metadata"][field].as_str().unwrap_or("default"));
@@ -450,6 +442,15 @@ mod tests {
             ask(&nowhere, "", Subresource::PortForward).unwrap_err().1,
             "pod web-1 does not have a host assigned"
         );
+    }
+
+    #[test]
+    fn ports_are_read_as_clients_write_them() {
+        let read = |text| ports(&Query::parse(Some(text)).unwrap()).map_err(|status| status.code);
+        assert_eq!(read("ports=80,443&ports=8080"), Ok(vec![80, 443, 8080]));
+        for wrong in ["", "ports=", "ports=0", "ports=x", "ports=65536", &format!("ports={}80", "1,".repeat(40))] {
+            assert_eq!(read(wrong), Err(400), "{wrong}");
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use super::frame::{Frame, PAYLOAD_LIMIT};
 use super::request::{SessionRequest, Wanted};
 use super::session::{self, Session};
-use super::session_request;
+use super::{Peers, session_request};
 use crate::logs;
 use crate::query::Query;
 use crate::shell::Shell;
@@ -22,7 +22,8 @@ pub(crate) async fn connect(shell: &Shell, pod: &Value, port: u16) -> Result<Dup
     let request = session_request(pod, &Query::default(), Subresource::PortForward)?;
     let request = SessionRequest { wanted: Wanted::Port { port }, ..request };
     let node = logs::node_id(shell, pod["spec"]["nodeName"].as_str().unwrap_or(""), pod).await?;
-    let session = session::open(&*shell.backend, node, &request).await;
+    let nodes = Peers(shell.backend.clone());
+    let session = session::open(&nodes, node, &request).await;
     let session = session.map_err(|error| Status::unavailable(error.to_string(), 0))?;
     let (near, far) = tokio::io::duplex(PAYLOAD_LIMIT);
     tokio::spawn(carry(session, far));

@@ -16,11 +16,11 @@ const QUEUE_LIMIT: usize = 4;
 const FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
 /// Where frames are handed over to be written.
-pub(in super::super) type Sender = mpsc::Sender<Frame>;
+pub(crate) type Sender = mpsc::Sender<Frame>;
 
 /// The reading side of a connection.
 #[derive(Debug)]
-pub(in super::super) struct Reader<S> {
+pub(crate) struct Reader<S> {
     io: ReadHalf<S>,
     chunk: Vec<u8>,
     parser: Parser,
@@ -29,10 +29,10 @@ pub(in super::super) struct Reader<S> {
 
 /// The task that writes.
 #[derive(Debug)]
-pub(in super::super) struct Writing(JoinHandle<()>);
+pub(crate) struct Writing(JoinHandle<()>);
 
 /// Both sides of a connection. Writing ends when all senders are gone, that of the reader too.
-pub(in super::super) fn split<S>(io: S) -> (Reader<S>, Sender, Writing)
+pub(crate) fn split<S>(io: S) -> (Reader<S>, Sender, Writing)
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
@@ -45,7 +45,7 @@ where
 impl<S: AsyncRead> Reader<S> {
     /// The next frame; `None` at the connection's end. Pings are answered here. May be dropped while it waits: at worst a ping
     /// stays without its answer.
-    pub(in super::super) async fn next(&mut self) -> io::Result<Option<Frame>> {
+    pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             let frame = self.parser.frame().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             match frame {
@@ -65,14 +65,14 @@ impl<S: AsyncRead> Reader<S> {
     }
 
     /// Hands over a frame.
-    pub(in super::super) async fn send(&mut self, frame: Frame) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, frame: Frame) -> io::Result<()> {
         send(&self.out, frame).await
     }
 }
 
 impl Writing {
     /// Waits until all that was handed over is written. The senders must be gone.
-    pub(in super::super) async fn finish(mut self) {
+    pub(crate) async fn finish(mut self) {
         if tokio::time::timeout(FLUSH_LIMIT, &mut self.0).await.is_err() {
             self.0.abort();
         }
@@ -80,7 +80,7 @@ impl Writing {
 }
 
 /// Hands over a frame; an error means that the client is gone.
-pub(in super::super) async fn send(out: &Sender, frame: Frame) -> io::Result<()> {
+pub(crate) async fn send(out: &Sender, frame: Frame) -> io::Result<()> {
     out.send(frame).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
 }
 

@@ -7,7 +7,7 @@ use skein_runtime::{Attached, RuntimeHandle, SessionError};
 
 use super::node_side::SessionSource;
 use super::request::{SessionRequest, Wanted};
-use crate::backend::PeerStream;
+use crate::PeerStream;
 
 impl SessionSource for RuntimeHandle {
     fn check<'a>(&'a self, request: &'a SessionRequest) -> BoxFuture<'a, Result<(), SessionError>> {

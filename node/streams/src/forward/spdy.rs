@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::super::session::Activity;
-use super::super::spdy::{self, Frame, Headers, Sender, header};
 use super::{CONNECTIONS_LIMIT, ForwardInput, ForwardWriter, INPUT_LIMIT, Target, carry};
+use crate::session::Activity;
+use crate::spdy::{self, Frame, Headers, Sender, header};
 
 /// Serves a client that speaks SPDY until it goes away, is idle, or the daemon stops.
-pub(in super::super) async fn over_spdy<S>(target: Arc<Target>, io: S, stop: &CancellationToken)
+pub(crate) async fn over_spdy<S>(target: Arc<Target>, io: S, stop: &CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {

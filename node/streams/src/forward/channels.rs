@@ -7,47 +7,22 @@ use std::sync::Arc;
 use axum::extract::ws::{Message, WebSocket};
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
-use skein_kube::status::Status;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::super::channels::{Coding, close, encode};
-use super::super::session::Activity;
 use super::{ForwardInput, ForwardWriter, INPUT_LIMIT, Target, carry};
-use crate::query::Query;
+use crate::channels::{Coding, close, encode};
+use crate::session::Activity;
 
 /// How many ports one URL may name.
-const PORTS_LIMIT: usize = 32;
+pub const PORTS_LIMIT: usize = 32;
 /// Messages that wait to be sent.
 const QUEUE_LIMIT: usize = 4;
 /// The first byte of a message that closes the channel of its second byte.
 const CLOSE: u8 = 255;
 
-/// The ports that a query names.
-///
-/// # Errors
-/// When it names none, too many, or an invalid one.
-pub(in super::super) fn ports(query: &Query) -> Result<Vec<u16>, Status> {
-    let named = query.iter().filter(|(name, _)| *name == "ports").flat_map(|(_, list)| list.split(','));
-    let mut ports = Vec::new();
-    for text in named {
-        let port = text.trim().parse().ok().filter(|port| *port > 0);
-        ports.push(port.ok_or_else(|| Status::bad_request(format!("unable to parse \"{text}\" as a port")))?);
-    }
-    match ports.len() {
-        0 => Err(Status::bad_request("query parameter \"ports\" is required")),
-        1..=PORTS_LIMIT => Ok(ports),
-        _ => Err(Status::bad_request(format!("one connection forwards {PORTS_LIMIT} ports at most"))),
-    }
-}
-
 /// Serves a client until all its connections are over, it goes away, is idle, or the daemon stops.
-pub(in super::super) async fn over_channels(
-    target: Arc<Target>,
-    socket: WebSocket,
-    ports: &[u16],
-    stop: &CancellationToken,
-) {
+pub(crate) async fn over_channels(target: Arc<Target>, socket: WebSocket, ports: &[u16], stop: &CancellationToken) {
     let coding = Coding::of(&socket);
     let (mut sink, mut stream) = socket.split();
     let (out, mut messages) = mpsc::channel(QUEUE_LIMIT);
@@ -149,17 +124,7 @@ impl ForwardWriter for Channels {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
-
-    #[test]
-    fn ports_are_read_as_clients_write_them() {
-        let read = |text| ports(&Query::parse(Some(text)).unwrap()).map_err(|status| status.code);
-        assert_eq!(read("ports=80,443&ports=8080"), Ok(vec![80, 443, 8080]));
-        for wrong in ["", "ports=", "ports=0", "ports=x", "ports=65536", &format!("ports={}80", "1,".repeat(40))] {
-            assert_eq!(read(wrong), Err(400), "{wrong}");
-        }
-    }
 
     #[test]
     fn a_message_reports_which_channel_it_is_for() {

@@ -10,8 +10,8 @@ use tokio::io::AsyncRead;
 
 use super::connection::{Reader, Sender, send};
 use super::{Frame, header};
-use crate::streams::request::Outcome;
-use crate::streams::session::{ClientReader, ClientWriter, FromClient};
+use crate::request::Outcome;
+use crate::session::{ClientReader, ClientWriter, FromClient};
 
 /// How long a client may take to open all its streams.
 const STREAMS_WAIT: Duration = Duration::from_secs(30);
@@ -21,16 +21,20 @@ const SIZE_LIMIT: usize = 4 << 10;
 
 /// Which streams the client's query promises, beside the one for the outcome.
 #[derive(Debug, Clone, Copy)]
-pub(in super::super) struct Expected {
-    pub(in super::super) stdin: bool,
-    pub(in super::super) stdout: bool,
-    pub(in super::super) stderr: bool,
-    pub(in super::super) resize: bool,
+pub struct Expected {
+    /// Input.
+    pub stdin: bool,
+    /// Output.
+    pub stdout: bool,
+    /// Error output.
+    pub stderr: bool,
+    /// The terminal's sizes.
+    pub resize: bool,
 }
 
 /// Reads from the client.
 #[derive(Debug)]
-pub(in super::super) struct TerminalReader<S> {
+pub(crate) struct TerminalReader<S> {
     reader: Reader<S>,
     streams: Streams,
     waiting: VecDeque<FromClient>,
@@ -39,7 +43,7 @@ pub(in super::super) struct TerminalReader<S> {
 
 /// Writes to the client.
 #[derive(Debug)]
-pub(in super::super) struct TerminalWriter {
+pub(crate) struct TerminalWriter {
     out: Sender,
     streams: Streams,
     pings: u32,
@@ -55,7 +59,7 @@ struct Streams {
 }
 
 /// Waits until the client opens the expected streams. `None`: it disconnected or timed out.
-pub(in super::super) async fn wait_for_streams<S: AsyncRead + Send>(
+pub(crate) async fn wait_for_streams<S: AsyncRead + Send>(
     reader: Reader<S>,
     out: Sender,
     expected: Expected,

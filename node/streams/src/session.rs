@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use skein_gossip::NodeId;
-use skein_kube::status::Status;
 use skein_runtime::{SessionError, Size};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout};
@@ -15,10 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, FrameReader, FrameWriter};
 use super::request::{Outcome, SessionRequest};
-use crate::answer::too_many;
-use crate::backend::{Backend, LogError, PeerStream};
-use crate::logs;
-use crate::stream_kind::StreamKind;
+use crate::PeerStream;
 
 /// The idle timeout of a session, as in the kubelet.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(4 * 3600);
@@ -51,35 +48,29 @@ pub enum OpenError {
     Unreachable(String),
 }
 
-impl From<OpenError> for Status {
-    fn from(error: OpenError) -> Status {
-        let message = error.to_string();
-        match error {
-            OpenError::Refused(SessionError::Busy(_)) => too_many(message, 1),
-            OpenError::Refused(_) => Status::new(500, "InternalError", message),
-            OpenError::Unreachable(_) => Status::unavailable(message, 1),
-        }
-    }
+/// The way to the nodes that have the pods.
+pub trait Nodes: Send + Sync {
+    /// Opens a stream to a node's [`SessionServer`](crate::node_side::SessionServer).
+    fn connect(&self, node: NodeId) -> BoxFuture<'_, Result<PeerStream, OpenError>>;
+
+    /// Says for the user which node cannot be reached, and why.
+    fn explain<'a>(&'a self, node: NodeId, why: &'a str) -> BoxFuture<'a, String>;
 }
 
 /// Asks the node that has the pod.
 ///
 /// # Errors
 /// When it cannot be reached, or refuses.
-pub async fn open(backend: &dyn Backend, node: NodeId, request: &SessionRequest) -> Result<Session, OpenError> {
-    match ask(backend, node, request).await {
-        Err(OpenError::Unreachable(why)) => {
-            Err(OpenError::Unreachable(logs::on_node(backend, node, "the pod", &why).await))
-        }
+pub async fn open(nodes: &dyn Nodes, node: NodeId, request: &SessionRequest) -> Result<Session, OpenError> {
+    match ask(nodes, node, request).await {
+        Err(OpenError::Unreachable(why)) => Err(OpenError::Unreachable(nodes.explain(node, &why).await)),
         other => other,
     }
 }
 
-async fn ask(backend: &dyn Backend, node: NodeId, request: &SessionRequest) -> Result<Session, OpenError> {
+async fn ask(nodes: &dyn Nodes, node: NodeId, request: &SessionRequest) -> Result<Session, OpenError> {
     let unreachable = |why: &str| OpenError::Unreachable(why.to_owned());
-    let stream = backend.open_peer(node, StreamKind::Session.header().into()).await.map_err(|error| match error {
-        LogError::NotFound(why) | LogError::Unavailable(why) => unreachable(&why),
-    })?;
+    let stream = nodes.connect(node).await?;
     let (read, write) = tokio::io::split(stream);
     let (mut from_node, mut to_node) = (FrameReader::new(read), FrameWriter::new(write));
     let asked = async {

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, FrameReader, FrameWriter, PAYLOAD_LIMIT};
 use super::request::{Outcome, SessionRequest, Wanted};
-use crate::backend::PeerStream;
+use crate::PeerStream;
 
 /// How many sessions (commands, attachments, forwarded connections) this node serves at once in total; further ones are
 /// told to try again.

@@ -8,16 +8,16 @@ use futures::{SinkExt as _, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-use super::super::channels::{close, payload};
 use super::{Target, over_spdy};
+use crate::channels::{close, payload};
 
 /// The protocol's name.
-pub(in super::super) const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
+pub const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 /// How much waits between the two in each direction, and is sent as one message at most, in bytes.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// Serves a client that tunnels SPDY until it goes away, is idle, or the daemon stops.
-pub(in super::super) async fn over_tunnel(target: Arc<Target>, socket: WebSocket, stop: &CancellationToken) {
+pub(crate) async fn over_tunnel(target: Arc<Target>, socket: WebSocket, stop: &CancellationToken) {
     let (ours, theirs) = tokio::io::duplex(CHUNK_BYTES);
     let (mut sink, mut stream) = socket.split();
     let (mut read, mut write) = tokio::io::split(theirs);

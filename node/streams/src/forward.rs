@@ -6,33 +6,33 @@ mod spdy;
 mod tunnel;
 
 use std::io;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use skein_gossip::NodeId;
 use tokio::sync::mpsc;
 
-pub(super) use self::channels::{over_channels, ports};
-pub(super) use self::spdy::over_spdy;
-pub(super) use self::tunnel::{PROTOCOL as TUNNEL, over_tunnel};
+pub use self::channels::PORTS_LIMIT;
+pub(crate) use self::channels::over_channels;
+pub(crate) use self::spdy::over_spdy;
+pub use self::tunnel::PROTOCOL as TUNNEL;
+pub(crate) use self::tunnel::over_tunnel;
 use super::frame::Frame;
 use super::request::{Outcome, SessionRequest, Wanted};
-use super::session::{Activity, Session, open};
-use crate::backend::Backend;
+use super::session::{Activity, Nodes, Session, open};
 
 /// The limit on forwarded connections per client connection.
-pub(super) const CONNECTIONS_LIMIT: usize = 64;
+pub(crate) const CONNECTIONS_LIMIT: usize = 64;
 /// The capacity of a connection's input queue. When it is full, the client's other connections wait too.
 const INPUT_LIMIT: usize = 4;
 
 /// The pod whose ports are forwarded.
-pub(super) struct Target {
-    /// The node behind the API.
-    pub(super) backend: Arc<dyn Backend>,
+pub struct Target {
+    /// The way to its node.
+    pub nodes: Box<dyn Nodes>,
     /// The node that has the pod.
-    pub(super) node: NodeId,
+    pub node: NodeId,
     /// The pod and one of its containers.
-    pub(super) pod: SessionRequest,
+    pub pod: SessionRequest,
 }
 
 /// Client input on a forwarded connection.
@@ -63,7 +63,7 @@ async fn carry(
     activity: &Activity,
 ) {
     let request = SessionRequest { wanted: Wanted::Port { port }, ..target.pod.clone() };
-    let failure = match open(&*target.backend, target.node, &request).await {
+    let failure = match open(&*target.nodes, target.node, &request).await {
         Ok(session) => talk(session, &mut input, &mut lane, activity).await,
         Err(error) => Ok(Some(error.to_string())),
     };

@@ -11,9 +11,10 @@ mod terminal;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-pub(super) use self::connection::{Sender, send, split};
+pub(crate) use self::connection::{Sender, send, split};
 use self::headers::{Deflate, Inflate};
-pub(super) use self::terminal::{Expected, wait_for_streams};
+pub use self::terminal::Expected;
+pub(crate) use self::terminal::wait_for_streams;
 
 /// The longest control frame, in bytes; streams are opened by some hundred.
 pub const CONTROL_LIMIT: usize = 16 << 10;
