@@ -144,6 +144,16 @@ pub struct Call {
 }
 
 impl Call {
+    /// The same caller's request for something else. A PATCH is a merge patch.
+    pub(crate) fn another(&self, method: Method, path: &str, body: &serde_json::Value) -> Result<Call, Status> {
+        let uri = path.parse().map_err(|_| Status::bad_request(format!("{path:?} cannot be in a path")))?;
+        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let headers = [(header::CONTENT_TYPE, content_type), (header::USER_AGENT, "skein")];
+        let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        let (origin, caller, credential) = (self.origin, self.caller.clone(), self.credential.clone());
+        Ok(Call { method, uri, headers, body: body.to_string().into(), origin, caller, credential, upgrade: None })
+    }
+
     /// A write that the daemon makes as `user`, and that passes admission like a client's.
     pub(crate) fn of_daemon(user: &str, manager: &'static str) -> Self {
         Call {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_kube::authorize::account_of;
@@ -201,15 +201,7 @@ async fn is_bound(shell: &Shell, wanted: &Value, namespace: &str, taken: Status)
 
 /// Calls the Kubernetes API as the sender of a request.
 async fn ask(shell: &Arc<Shell>, call: &Call, method: Method, path: &str, body: &Value) -> Result<Answer, Status> {
-    let uri: Uri = path.parse().map_err(|_| Status::bad_request(format!("{path:?} cannot be in a path")))?;
-    let patch = method == Method::PATCH;
-    let content_type = if patch { "application/merge-patch+json" } else { "application/json" };
-    let mut headers = HeaderMap::new();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    headers.insert(header::USER_AGENT, HeaderValue::from_static("skein"));
-    let (origin, caller, credential) = (call.origin, call.caller.clone(), call.credential.clone());
-    let body = body.to_string().into();
-    routes::serve(shell, Call { method, uri, headers, body, origin, caller, credential, upgrade: None }).await
+    routes::serve(shell, call.another(method, path, body)?).await
 }
 
 /// Validates a new user's name. The names of the administrator and the socket's user are reserved, or the audit log

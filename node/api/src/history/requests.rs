@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use axum::http::{HeaderMap, HeaderValue, Method, header};
+use axum::http::{Method, header};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 use skein_crdt_state::{Edit, Operation};
@@ -54,17 +54,7 @@ pub(crate) fn attribute(shell: &Shell, call: &Call, request: &mut WriteRequest) 
     request.request_id.extend(session.map(|session| format!("\t{session}")));
 }
 
-/// The same caller's request for something else. A PATCH is a merge patch.
-pub(super) fn as_caller(call: &Call, method: Method, path: &str, body: &Value) -> Result<Call, Status> {
-    let uri = path.parse().map_err(|_| Status::bad_request(format!("{path:?} cannot be in a path")))?;
-    let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-    let headers = [(header::CONTENT_TYPE, content_type), (header::USER_AGENT, "skein")];
-    let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    let (origin, caller, credential) = (call.origin, call.caller.clone(), call.credential.clone());
-    Ok(Call { method, uri, headers, body: body.to_string().into(), origin, caller, credential, upgrade: None })
-}
-
-/// Makes such a request, and returns the object that it answers with.
+/// Makes another request as the caller, and returns the object that it answers with.
 pub(super) async fn send(
     shell: &Arc<Shell>,
     call: &Call,
@@ -72,7 +62,7 @@ pub(super) async fn send(
     path: &str,
     body: &Value,
 ) -> Result<Value, Status> {
-    let (head, body) = Box::pin(routes::serve(shell, as_caller(call, method, path, body)?)).await?.into_parts();
+    let (head, body) = Box::pin(routes::serve(shell, call.another(method, path, body)?)).await?.into_parts();
     let bytes = body.collect().await.map_err(|error| Status::internal(&error.to_string()))?.to_bytes();
     let answer: Value = serde_json::from_slice(&bytes).map_err(|error| Status::internal(&error.to_string()))?;
     // A refusal that carries a warning comes as a response.

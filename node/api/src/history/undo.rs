@@ -19,7 +19,7 @@ use skein_kube::admission::storable;
 use skein_kube::resource::{self, SERVICES};
 use skein_kube::status::Status;
 
-use super::requests::{RESTORING, Restoring, as_caller, send};
+use super::requests::{RESTORING, Restoring, send};
 use super::{View, no_operation};
 use crate::access::authenticate::{ADMIN, ROOT};
 use crate::backend::ApiRef;
@@ -40,7 +40,7 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Undone, Sta
         Status::bad_request(format!("an undo takes id, dryRun, partial and acceptStale, each if wanted: {error}"))
     })?;
     let session = Session::new(&hex::encode(random_bytes::<16>()?), &shell.backend.me());
-    let undo = Undo { shell: shell.clone(), call: as_caller(call, Method::POST, "/", &Value::Null)?, request, session };
+    let undo = Undo { shell: shell.clone(), call: call.another(Method::POST, "/", &Value::Null)?, request, session };
     let work: BoxFuture<'static, _> = Box::pin(undo.run());
     tokio::spawn(work).await.unwrap_or_else(|error| Err(Status::internal(&error.to_string())))
 }
