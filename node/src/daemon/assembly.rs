@@ -277,6 +277,19 @@ fn start_services(
     let streams =
         Streams { logs, sessions, daemon: daemon.clone(), key_manager: key_manager.clone(), backups, bridge, images };
     tasks.spawn(forward(events, handle.clone(), admission, streams, book.clone()));
+    start_followers(&mut tasks, config, running, &daemon, opened);
+    (daemon, tasks)
+}
+
+/// Spawns the tasks that follow the cluster's state or this machine's, and take no requests from peers.
+fn start_followers(
+    tasks: &mut JoinSet<()>,
+    config: &DaemonConfig,
+    running: &Running,
+    daemon: &Arc<Daemon>,
+    opened: &Arc<OnceLock<Arc<api::shell::Shell>>>,
+) {
+    let Running { addresses, handle, book, .. } = running;
     let proxy = ingress::Proxy { daemon: daemon.clone(), api: opened.clone(), report: running.proxy_report.clone() };
     tasks.spawn(proxy.run(running.network_plan.clone()));
     tasks.spawn(lan_names::run(handle.clone(), book.clone(), daemon.proxy.clone()));
@@ -286,11 +299,10 @@ fn start_services(
     tasks.spawn(super::graphs::run(daemon.clone()));
     tasks.spawn(devices::run(config.devices.clone(), handle.clone()));
     if let Some(host) = running.volumes.clone() {
-        tasks.spawn(copies::Copies::new(host, cluster, handle.clone()).run(running.copy_orders.clone()));
+        tasks.spawn(copies::Copies::new(host, running.cluster, handle.clone()).run(running.copy_orders.clone()));
     }
     tasks.spawn(checkup::run(daemon.clone(), config.data_dir.clone(), running.network_plan.clone()));
     tasks.spawn(autoscaling::run(daemon.clone()));
-    (daemon, tasks)
 }
 
 async fn shut_down(running: Running, mut tasks: JoinSet<()>, what: Stop) {
