@@ -20,6 +20,7 @@ use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use skein_api::server::SOCKET_FILE;
+pub(crate) use skein_values::url::encode;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
@@ -418,19 +419,6 @@ impl Lines {
     }
 }
 
-/// Percent-encodes a query value or path segment.
-pub(crate) fn encode(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
-}
-
 fn parse(bytes: &[u8]) -> Result<Value, ClientError> {
     serde_json::from_slice(bytes).map_err(ClientError::OtherVersion)
 }
@@ -504,11 +492,5 @@ mod tests {
         assert_eq!(lines.next().await.unwrap().unwrap()["a"], 1);
         assert_eq!(lines.next().await.unwrap().unwrap()["b"], 2);
         assert!(lines.next().await.unwrap().is_none());
-    }
-
-    #[test]
-    fn what_a_query_cannot_hold_is_encoded() {
-        assert_eq!(encode("a-b.c_d~"), "a-b.c_d~");
-        assert_eq!(encode("a b&ü"), "a%20b%26%C3%BC");
     }
 }

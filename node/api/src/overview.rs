@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use skein_crdt_state::Kind;
 use skein_custom::{Catalog, Definition, Served};
@@ -38,8 +37,6 @@ const LISTED: [&Resource; 11] = [
     &SERVICES,
     &INGRESSES,
 ];
-/// The bytes of a name that are percent-encoded in a path.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// What a user may list, remembered by kind and namespace.
 struct Rights<'a> {
@@ -104,7 +101,7 @@ fn about_custom(definition: &Definition, namespace: &str, name: &str) -> About {
 
 fn path_of(base: &str, plural: &str, namespace: &str, name: &str) -> String {
     let place = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
-    format!("{base}{place}/{plural}/{}", utf8_percent_encode(name, ENCODED))
+    format!("{base}{place}/{plural}/{}", skein_values::url::encode(name))
 }
 
 fn about(resource: &Resource, namespace: &str, name: &str) -> About {

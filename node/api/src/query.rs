@@ -62,14 +62,6 @@ impl Query {
     }
 }
 
-/// Text as a part of a path.
-#[must_use]
-pub fn encode_part(text: &str) -> String {
-    text.bytes()
-        .map(|byte| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
-}
-
 /// Reads a part of a path.
 ///
 /// # Errors

@@ -7,20 +7,17 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
+use skein_values::rank::Rank;
+use skein_values::url::encode;
 
 pub(crate) const NAMESPACE: &str = "Namespace";
 pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
 pub(crate) const VOLUME: &str = "PersistentVolume";
 pub(crate) const SERVICE: &str = "Service";
 const DEFINITION: &str = "CustomResourceDefinition.apiextensions.k8s.io";
-/// The rank of what judges or diverts requests. It would refuse the restore's writes until its server runs.
-pub(crate) const LAST_RANK: u8 = 7;
 
 /// Kinds that describe machines or moments, or whose data no backup holds.
 const LEFT_OUT: [&str; 6] = ["ControllerRevision", "Event", "Lease", "Node", "VolumeSnapshot", "VolumeSnapshotContent"];
-/// Kinds that start pods.
-const WORKLOADS: [&str; 8] =
-    ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "ReplicationController", "StatefulSet"];
 
 /// One object.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -158,7 +155,7 @@ impl Object {
     }
 
     pub(crate) fn is_workload(&self) -> bool {
-        WORKLOADS.contains(&self.kind())
+        self.rank() == Rank::Workload
     }
 
     /// Its namespace and name.
@@ -171,24 +168,12 @@ impl Object {
     }
 
     /// Its turn in a restore, lowest first.
-    pub(crate) fn rank(&self) -> u8 {
+    pub(crate) fn rank(&self) -> Rank {
         match self.kind() {
-            NAMESPACE | DEFINITION => 0,
-            // One of them lists the revoked users, who must not get their roles back for a moment.
-            "ConfigMap" => 1,
-            CLAIM => 3,
+            DEFINITION => Rank::Container,
             // A claim with data from the backup must not bind to one of these first.
-            VOLUME => 4,
-            // A StatefulSet would make empty claims.
-            kind if WORKLOADS.contains(&kind) => 5,
-            // They would refuse or change what is older than they are.
-            "LimitRange" | "ResourceQuota" => 6,
-            "APIService"
-            | "MutatingWebhookConfiguration"
-            | "ValidatingAdmissionPolicy"
-            | "ValidatingAdmissionPolicyBinding"
-            | "ValidatingWebhookConfiguration" => LAST_RANK,
-            _ => 2,
+            VOLUME => Rank::LateVolume,
+            kind => Rank::of(kind),
         }
     }
 }
@@ -226,15 +211,6 @@ pub fn name_owners(objects: &mut [Object]) {
     }
 }
 
-/// Text as a part of a URL.
-pub(crate) fn encode(text: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b'-' | b'.' | b':' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
-}
-
 /// Removes fields from the map at a JSON pointer, if there is one.
 pub(crate) fn remove(value: &mut Value, pointer: &str, fields: &[&str]) {
     if let Some(map) = value.pointer_mut(pointer).and_then(Value::as_object_mut) {
@@ -269,9 +245,9 @@ mod tests {
         let mut definition = shown("CustomResourceDefinition", &json!({}));
         definition["apiVersion"] = "apiextensions.k8s.io/v1".into();
         let definition = Object::of_custom("customresourcedefinitions", &definition, true).unwrap();
-        assert_eq!((definition.rank(), definition.status), (0, None));
+        assert_eq!((definition.rank(), definition.status), (Rank::Container, None));
         let webhook = Object::of("any", json!({}), &shown("ValidatingWebhookConfiguration", &Value::Null)).unwrap();
-        assert_eq!(webhook.rank(), LAST_RANK);
+        assert_eq!(webhook.rank(), Rank::Admission);
     }
 
     #[test]

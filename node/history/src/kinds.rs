@@ -4,7 +4,8 @@ use std::fmt;
 
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_model::custom::DEFINITION_KIND;
-use skein_values::kind::SYSTEM_NAMESPACE;
+use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
+use skein_values::rank::Rank;
 
 pub(crate) const NAMESPACE: &str = "Namespace";
 pub(crate) const SECRET: &str = "Secret";
@@ -36,29 +37,9 @@ pub(crate) fn why_fixed(key: &ObjectKey) -> Option<&'static str> {
     let is_own = key.namespace() == Some(SYSTEM_NAMESPACE) && key.kind().as_str() == "ConfigMap";
     match key.name() {
         _ if is_derived(key) => Some("its workload makes it"),
-        "skein-revoked" if is_own => Some("a revocation is final"),
+        REVOKED_NAME if is_own => Some("a revocation is final"),
         crate::trash::EMPTIED_NAME if is_own => Some("what was emptied from the trash is gone"),
         _ => None,
-    }
-}
-
-/// An object's turn to return, lowest first. Deletions go the other way.
-pub(crate) fn rank(kind: &Kind) -> u8 {
-    match kind.as_str().split('.').next().unwrap_or("") {
-        _ if kind.as_str() == DEFINITION_KIND => 0,
-        NAMESPACE => 0,
-        "PersistentVolume" | "PriorityClass" | "RuntimeClass" | "StorageClass" => 1,
-        CLAIM => 3,
-        // They would make empty claims and new passwords if those were not back. So would the operator of a custom object.
-        "CronJob" | "DaemonSet" | "Deployment" | "Job" | "Pod" | "ReplicaSet" | "ReplicationController" => 5,
-        "StatefulSet" => 5,
-        _ if skein_model::custom::is_custom(kind) => 4,
-        // They would refuse what is older than they are, or all until their servers run.
-        "APIService" | "LimitRange" | "ResourceQuota" => 6,
-        name if name.ends_with("WebhookConfiguration") || name.starts_with("ValidatingAdmissionPolicy") => 6,
-        // A binding needs its role.
-        "ClusterRole" | "Role" => 1,
-        _ => 2,
     }
 }
 
@@ -92,6 +73,11 @@ impl Name {
             kind if skein_model::custom::is_custom(&self.kind) => kind,
             kind => kind.split('.').next().unwrap_or(kind),
         }
+    }
+
+    /// Its turn to return. Deletions go the other way.
+    pub(crate) fn rank(&self) -> Rank {
+        Rank::of(self.short_kind())
     }
 
     /// Whether it is a claim.

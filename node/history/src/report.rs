@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::object::FieldEdit;
 use skein_crdt_state::{ObjectKey, Scalar};
+use skein_values::rank::Rank;
 
 use crate::History;
-use crate::kinds::{Name, SECRET, rank};
+use crate::kinds::{Name, SECRET};
 use crate::object::{Fields, Object, differences, is_element, is_shown};
 use crate::operation::{Operation, Part, by_name};
 use crate::undo::{Action, Step};
@@ -275,7 +276,14 @@ impl History {
     pub fn item(&self, operation: &Operation, rights: Rights<'_>) -> Option<Item> {
         let mut parts: Vec<_> = by_name(operation, &self.objects).into_values().flatten().collect();
         // The summary names the first: a namespace before its workloads, and those before what they use.
-        parts.sort_by_key(|(object, _)| [0, 3, 4, 2, 1, 1, 5].get(usize::from(rank(object.key.kind()))));
+        parts.sort_by_key(|(object, _)| match object.name.rank() {
+            Rank::Container => 0,
+            Rank::Custom | Rank::Workload => 1,
+            Rank::Claim => 2,
+            Rank::Named | Rank::LateVolume => 3,
+            Rank::ConfigMap | Rank::Other => 4,
+            Rank::Limit | Rank::Admission => 5,
+        });
         let visible = parts.into_iter().filter(|(object, _)| rights(object));
         let changes: Vec<Change> = visible.filter_map(|(object, part)| change_of(object, part)).collect();
         let (time_ms, summary) = (operation.stamp.millis(), summary(&changes));

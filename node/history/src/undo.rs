@@ -15,7 +15,7 @@ use skein_crdt_state::{Edit, ObjectKey, Scalar, layout};
 use skein_model::custom::{self, DEFINITION_KIND};
 use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
 
-use crate::kinds::{NAMESPACE, Name, is_derived, rank, why_final, why_fixed};
+use crate::kinds::{NAMESPACE, Name, is_derived, why_final, why_fixed};
 use crate::object::{DELETION_TIMESTAMP, Fields, Object, differences, is_element, is_kept, is_owner_reference};
 use crate::object::{WHOLE_BODY, is_same, is_shown, set};
 use crate::operation::{Operation, Part, by_name};
@@ -343,8 +343,8 @@ impl Planner<'_> {
             self.plan.missing.push("the trash has already dropped a part of what was deleted then".to_owned());
         }
         self.plan.steps.sort_by_key(|step| match step.action {
-            Action::Delete => (1, u8::MAX - rank(&step.name.kind)),
-            Action::Create | Action::Change => (0, rank(&step.name.kind)),
+            Action::Delete => (1, u8::MAX - step.name.rank() as u8),
+            Action::Create | Action::Change => (0, step.name.rank() as u8),
         });
         self.plan
     }

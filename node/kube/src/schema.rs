@@ -351,7 +351,10 @@ impl TypeSchema {
     #[must_use]
     pub fn closest(&self, misspelt: &str) -> Option<&'static str> {
         let limit = (misspelt.chars().count() / 3).clamp(1, 3);
-        let distance = |name: &str| edit_distance(&misspelt.to_ascii_lowercase(), &name.to_ascii_lowercase());
+        // No field has a longer name, and the comparison's time grows with the length.
+        const MAX_CHARS: usize = 64;
+        let start: String = misspelt.chars().take(MAX_CHARS).map(|letter| letter.to_ascii_lowercase()).collect();
+        let distance = |name: &str| strsim::levenshtein(&start, &name.to_ascii_lowercase());
         let near = self.fields.iter().map(|field| (distance(field.name), field.name));
         near.filter(|(distance, _)| *distance <= limit).min().map(|(_, name)| name)
     }
@@ -391,22 +394,6 @@ fn keyed_lists(of: &'static TypeSchema, path: &str, found: &mut impl FnMut(&str,
             }
         }
     }
-}
-
-/// The number of letters to insert, remove or replace.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().take(64).collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().take(64).enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let cost = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = cost.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

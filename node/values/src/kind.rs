@@ -87,3 +87,5 @@ pub const IMMORTAL_NAMESPACES: [&str; 2] = ["default", SYSTEM_NAMESPACE];
 pub const CLIENT_CA_NAME: &str = "extension-apiserver-authentication";
 /// The Role there that may read it.
 pub const CLIENT_CA_READER: &str = "extension-apiserver-authentication-reader";
+/// The ConfigMap in [`SYSTEM_NAMESPACE`] that lists the revoked users.
+pub const REVOKED_NAME: &str = "skein-revoked";

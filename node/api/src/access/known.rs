@@ -9,13 +9,14 @@ use skein_crdt_state::Kind;
 use skein_kube::authorize::{Objects, Policy};
 use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, ROLE_BINDINGS, ROLES, Resource};
 use skein_kube::time::parse_rfc3339;
+use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
 
 use super::super::backend::{ApiRef, Backend, ProjectedChange, Rendered, Stopped};
 
 /// Where revocations are kept: a ConfigMap, whose every value is `TIME USER`.
-pub const REVOKED: (&str, &str) = ("kube-system", "skein-revoked");
+pub const REVOKED: (&str, &str) = (SYSTEM_NAMESPACE, REVOKED_NAME);
 
 /// A snapshot of the authorization state.
 #[derive(Debug, Default)]

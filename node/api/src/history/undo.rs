@@ -24,7 +24,7 @@ use super::{View, no_operation};
 use crate::access::authenticate::{ADMIN, ROOT};
 use crate::backend::ApiRef;
 use crate::claim_data::DeletedClaim;
-use crate::query::{Query, encode_part};
+use crate::query::Query;
 use crate::shell::{Call, Shell};
 use crate::write::random_bytes;
 
@@ -259,6 +259,6 @@ impl Served for Step {
     }
 
     fn path(&self) -> String {
-        format!("{}/{}", self.collection(), encode_part(&self.name.name))
+        format!("{}/{}", self.collection(), skein_values::url::encode(&self.name.name))
     }
 }

@@ -6,13 +6,15 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use serde_json::{Value, json};
 use skein_values::copies::RESTORING_ANNOTATION;
+use skein_values::rank::Rank;
+use skein_values::url::encode;
 
 use super::Restore;
 use super::plan::{Plan, Step, without_owners};
 use crate::cluster::{Cluster, Form, Refusal, Report};
 use crate::error::{Error, Result, blocking};
 use crate::manifest::SavedVolume;
-use crate::objects::{CLAIM, LAST_RANK, Object, SERVICE, encode, with_group};
+use crate::objects::{CLAIM, Object, SERVICE, with_group};
 
 /// How many objects of one rank are written at a time.
 const WRITES_AT_ONCE: usize = 16;
@@ -26,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 pub(super) async fn apply(restore: &Restore, cluster: &dyn Cluster, plan: &Plan<'_>, report: Report<'_>) -> Result<()> {
     let mut refused = Vec::new();
     // Owners and managers return before the webhooks too, which would judge those writes.
-    let (first, last) = plan.steps.split_at(plan.steps.partition_point(|step| step.object.rank() < LAST_RANK));
+    let (first, last) = plan.steps.split_at(plan.steps.partition_point(|step| step.object.rank() < Rank::Admission));
     for steps in [first, last] {
         apply_steps(restore, cluster, steps, report, &mut refused).await?;
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 
 use super::Restore;
 use super::claims::{Homes, class_of, pin, pods_using, volume_of};
@@ -13,8 +14,6 @@ use crate::objects::{CLAIM, NAMESPACE, Object, SERVICE, remove};
 
 /// The most fields that the line of a replaced object names.
 const MAX_FIELDS_NAMED: usize = 6;
-/// The list of revoked users. It is never replaced, since an older one would make their credentials valid again.
-const REVOCATIONS: &str = "/api/v1/namespaces/kube-system/configmaps/skein-revoked";
 
 /// The part of a backup to restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,7 +154,7 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
         };
         keep_addresses(&mut object, live);
         let fields = differences(&object.value, &live.value);
-        if fields.is_empty() || object.path() == REVOCATIONS {
+        if fields.is_empty() || lists_revocations(object) {
             continue;
         }
         let tried = cluster.call("PUT", format!("{}?dryRun=All", object.path()), without_owners(&object)).await;
@@ -202,6 +201,11 @@ fn selected(restore: &Restore, selection: &Selection, live: &[Object]) -> Result
     }
     objects.sort_by_key(Object::rank);
     Ok(objects)
+}
+
+/// The list of revoked users is never replaced, since an older one would make their credentials valid again.
+fn lists_revocations(object: &Object) -> bool {
+    (object.kind(), object.namespace(), object.name()) == ("ConfigMap", SYSTEM_NAMESPACE, REVOKED_NAME)
 }
 
 /// Adds the claims of these workloads, and the PersistentVolumes and classes of all claims if the cluster lacks them.
