@@ -1,4 +1,9 @@
 //! Probes: schedules them and evaluates their results.
+//!
+//! 1. A container that is not ready is probed more often than its period says, so that it serves as soon as it can.
+//! 2. Most programs listen a moment after their start. So the first retries come quickly, and later ones ever more slowly.
+//! 3. Only one failure per period counts towards `failureThreshold`. Otherwise the extra probes would shorten the time that a startup
+//!    probe allows.
 
 use std::time::Duration;
 
@@ -8,9 +13,10 @@ use skein_model::runtime::{ContainerRef, ProbeAction, RuntimeAction};
 
 use super::Context;
 
-/// While a container is not ready yet it is looked at at least this often, so that a pod serves as soon as it can; its
-/// own period counts once it is.
+/// The longest interval between probes of a container that is not ready.
 const EAGER_PERIOD: Duration = Duration::from_secs(1);
+/// The shortest pause before a failed probe of a new container is retried.
+const FIRST_RETRY: Duration = Duration::from_millis(50);
 /// The interval between events for a probe that keeps failing: events are replicated to all nodes.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
@@ -51,7 +57,11 @@ struct Prober {
     holds: bool,
     successes: u32,
     failures: u32,
+    /// When the first probe was due.
+    first: Instant,
     next: Instant,
+    /// Failures of probes that begin earlier do not count.
+    counts_from: Instant,
     in_flight: Option<(u64, Instant)>,
     /// When a failure was last reported.
     reported_at: Option<Instant>,
@@ -82,13 +92,16 @@ impl Probes {
             let probe = probe.clone()?;
             let delay = Duration::from_secs(u64::from(probe.initial_delay_seconds()));
             let later = Duration::from_secs(u64::from(probe.period_seconds())).mul_f64(spread.clamp(0.0, 1.0));
+            let first = since + delay + if known_ready { later } else { Duration::ZERO };
             Some(Prober {
                 kind,
                 action: action_of(&probe, container),
                 holds: known_ready || kind == Kind::Liveness,
                 successes: 0,
                 failures: 0,
-                next: since + delay + if known_ready { later } else { Duration::ZERO },
+                first,
+                next: first,
+                counts_from: first,
                 in_flight: None,
                 reported_at: None,
                 probe,
@@ -145,7 +158,11 @@ impl Probes {
                 prober.schedule(now, at);
             }
             Err(why) => {
-                (prober.successes, prober.failures) = (0, prober.failures.saturating_add(1));
+                prober.successes = 0;
+                if prober.holds || at >= prober.counts_from {
+                    prober.failures = prober.failures.saturating_add(1);
+                    prober.counts_from = at + prober.period();
+                }
                 prober.schedule(now, at);
                 let why = format!("{} probe failed: {why}", prober.kind.name());
                 if prober.failures >= prober.probe.failure_threshold() {
@@ -174,11 +191,20 @@ impl Probes {
 }
 
 impl Prober {
-    fn schedule(&mut self, now: Instant, asked: Instant) {
-        let period = Duration::from_secs(u64::from(self.probe.period_seconds()));
-        let period = if self.holds { period } else { period.min(EAGER_PERIOD) };
+    fn period(&self) -> Duration {
+        Duration::from_secs(u64::from(self.probe.period_seconds()))
+    }
+
+    fn schedule(&mut self, now: Instant, began: Instant) {
+        let period = if self.holds { self.period() } else { self.period().min(EAGER_PERIOD) };
         // The period runs from start to start, but a slow probe is followed by a pause.
-        self.next = (asked + period).max(now + period / 10);
+        self.next = (began + period).max(now + period / 10);
+        if !self.holds && self.successes == 0 {
+            self.next = self.next.min(now + (now.since(self.first) / 2).max(FIRST_RETRY));
+        }
+        if !self.holds && self.counts_from > now {
+            self.next = self.next.min(self.counts_from);
+        }
     }
 }
 
@@ -254,6 +280,29 @@ mod tests {
         assert_eq!(look_and_answer(&mut probes, 8000, Err("refused".into())), Some(Finding::Same));
         assert_eq!(look_and_answer(&mut probes, 13_000, Err("refused".into())), Some(Finding::Changed));
         assert!(!probes.ready());
+    }
+
+    #[test]
+    fn a_program_that_listens_soon_after_its_start_is_ready_soon_and_a_slow_one_gets_few_extra_probes() {
+        let ready_at = |listens_at_ms: u64| {
+            let mut probes = probes(json!({"readinessProbe": {"tcpSocket": {"port": 80}}}));
+            let result = |at_ms| if at_ms < listens_at_ms { Err("refused".to_owned()) } else { Ok(()) };
+            let mut findings =
+                (0..).filter_map(|at_ms| Some((at_ms, look_and_answer(&mut probes, at_ms, result(at_ms))?)));
+            (1..).zip(&mut findings).find(|(_, (_, finding))| *finding == Finding::Changed).unwrap()
+        };
+        assert_eq!(ready_at(10), (2, (50, Finding::Changed)));
+        let (count, (at_ms, _)) = ready_at(20_000);
+        assert!(count <= 32 && at_ms <= 21_000, "{count} probes, ready at {at_ms} ms");
+    }
+
+    #[test]
+    fn a_startup_probe_allows_as_many_periods_as_its_threshold_says() {
+        let mut probes = probes(json!({
+            "startupProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 10, "failureThreshold": 4}}));
+        let is_killed =
+            |at_ms: &u64| matches!(look_and_answer(&mut probes, *at_ms, Err("no".into())), Some(Finding::Kill(_)));
+        assert_eq!((0..60_000).find(is_killed), Some(30_000));
     }
 
     #[test]
