@@ -78,7 +78,8 @@ pub struct Sources<'a> {
 #[derive(Debug, Default)]
 pub struct Projection {
     shown: BTreeMap<ApiRef, Vec<Offer>>,
-    made: BTreeMap<Unit, BTreeSet<ApiRef>>,
+    /// What each unit offers. Most offer one object, for which a set would take ten times the memory.
+    made: BTreeMap<Unit, Box<[ApiRef]>>,
     facts: Facts,
     due: BTreeSet<(u64, Unit)>,
     due_of: BTreeMap<Unit, u64>,
@@ -222,7 +223,10 @@ impl Projection {
         while let Some(unit) = open.pop_first() {
             let mut made = match &unit {
                 Unit::Node(node) => self.facts.render_node(sources, node, self.shown_by(&unit).first()),
-                Unit::Events(node) => self.facts.render_events(sources, node),
+                Unit::Events(node) => {
+                    self.show_events(sources, node, &mut before);
+                    continue;
+                }
                 Unit::Pods(slot) => {
                     let before = self.shown_by(&unit);
                     self.facts.render_pods(sources, slot, &before, &mut open)
@@ -293,9 +297,20 @@ impl Projection {
 
     /// Replaces a unit's previously rendered objects.
     fn put(&mut self, unit: Unit, made: Vec<Made>, before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>) {
-        let now: BTreeSet<ApiRef> = made.iter().map(|made| made.object.clone()).collect();
-        let gone = self.made.remove(&unit).unwrap_or_default();
-        for object in gone.difference(&now) {
+        self.put_beside(unit, made, Vec::new(), before);
+    }
+
+    /// Replaces a unit's previously rendered objects, except for those in `kept`.
+    fn put_beside(
+        &mut self,
+        unit: Unit,
+        made: Vec<Made>,
+        kept: Vec<ApiRef>,
+        before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>,
+    ) {
+        let now: BTreeSet<ApiRef> = made.iter().map(|made| made.object.clone()).chain(kept).collect();
+        let earlier = self.made.remove(&unit);
+        for object in earlier.iter().flatten().filter(|object| !now.contains(object)) {
             let shown = self.get(object).cloned();
             before.entry(object.clone()).or_insert(shown);
             if let Some(offers) = self.shown.get_mut(object) {
@@ -313,13 +328,13 @@ impl Projection {
             let emitted_ms = if matches!(unit, Unit::Events(_)) { newest_ms } else { 0 };
             let managers = Managers::default();
             let rendered = Arc::new(Rendered { value: Arc::new(value), key, heads, stamp, filled, managers });
-            let offers = self.shown.entry(object).or_default();
+            let offers = self.shown.entry(object).or_insert_with(|| Vec::with_capacity(1));
             offers.retain(|offer| offer.unit != unit);
             offers.push(Offer { over, emitted_ms, unit: unit.clone(), rendered, at });
             offers.sort_by(|a, b| (a.over, b.emitted_ms, &a.unit).cmp(&(b.over, a.emitted_ms, &b.unit)));
         }
         if !now.is_empty() {
-            self.made.insert(unit, now);
+            self.made.insert(unit, now.into_iter().collect());
         }
     }
 

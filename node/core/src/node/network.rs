@@ -13,9 +13,10 @@ use ipnet::Ipv4Net;
 use serde_json::Value;
 use skein_agent as agent;
 use skein_agent::network::NetworkMode;
-use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, StoreChange, layout};
+use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, StoreChange, layout, snapshot};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
+use skein_model::custom::is_custom;
 use skein_model::network::action::Action;
 use skein_model::network::address::{API_SERVICE, Refusal, ServiceAllocator};
 use skein_model::network::endpoints::{Endpoints, NameIn};
@@ -32,9 +33,11 @@ use skein_model::network::policy::Policies;
 use skein_model::network::service::SERVICE_KIND;
 use skein_model::network::subnet::{ClusterRange, address_of_node};
 use skein_model::objects::NODE_KIND;
+use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::network::PodNetwork;
 use skein_model::status::{Event, NetworkStatus, NodeStatus};
+use skein_values::kind::EVENT_KIND;
 
 use super::{Node, Wait};
 
@@ -85,6 +88,12 @@ pub(crate) struct Network {
     unsent: (bool, bool),
     /// The pods' networks that are to be made; no more than there are pods.
     pods: VecDeque<Box<PodNetwork>>,
+}
+
+/// False for the kinds that are written most and that no plan reads: making one costs a pass over all Services. Of the ConfigMap with the
+/// settings, [`Node::network_store_changed`] hears.
+pub(super) fn may_affect_plan(object: &ApiRef) -> bool {
+    !is_custom(&object.kind) && !["ConfigMap", "Secret", EVENT_KIND, snapshot::KIND].contains(&object.kind.as_str())
 }
 
 impl Node {

@@ -16,6 +16,7 @@ use skein_model::request::WriteError;
 use super::decision;
 use super::departure::Departure;
 use super::durability::Pending;
+use super::network::may_affect_plan;
 use super::spread::DIRECT;
 use super::{Effect, Frame, Input, Node, Wait};
 use crate::project::Sources;
@@ -383,9 +384,11 @@ impl Node {
         let ca_certificate = self.config.ca_certificate.as_str();
         let sources = Sources { store: &self.store, alive: &self.peers.alive, wall_ms: now.wall_ms, ca_certificate };
         let changed = self.projection.refresh(&sources, changes);
+        if changed.iter().any(|change| may_affect_plan(&change.object)) {
+            self.want_plan(now);
+        }
         if !changed.is_empty() {
             self.effects.push_back(Effect::Changed(changed));
-            self.want_plan(now);
         }
         match self.projection.due_ms() {
             Some(at) => {

@@ -1,6 +1,9 @@
 //! Renders Kubernetes events from the ring buffers in node reports. Events that clients create are separate objects and keep their given
 //! names.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skein_crdt_state::Kind;
@@ -8,13 +11,60 @@ use skein_gossip::NodeId;
 
 pub(super) use skein_values::kind::EVENT_KIND;
 
-use skein_model::rendered::{api_names, time};
-use skein_model::status::Event;
+use skein_model::rendered::{Rendered, api_names, time};
+use skein_model::status::{Event, Events};
 
-use super::ApiRef;
+use super::{ApiRef, Made, Projection, Sources, Unit};
 
 /// Where events about objects without a namespace are shown.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
+
+impl Projection {
+    /// Shows a node's events. Each report repeats the whole ring, so only those that changed are rendered.
+    pub(super) fn show_events(
+        &mut self,
+        sources: &Sources<'_>,
+        node: &NodeId,
+        before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>,
+    ) {
+        let report = sources.store.report(node, "events");
+        let events = report.and_then(|report| postcard::from_bytes::<Events>(&report.body).ok());
+        let ring = events.iter().flat_map(|events| &events.ring);
+        let named: BTreeMap<ApiRef, &Event> = ring.map(|event| (name(node, event), event)).collect();
+        let (unit, host) = (Unit::Events(*node), self.facts.node_name(node));
+        let (mut made, mut kept) = (Vec::new(), Vec::new());
+        for (object, event) in named {
+            let offer = self.shown.get(&object).into_iter().flatten().find(|offer| offer.unit == unit);
+            if offer
+                .is_some_and(|offer| offer.emitted_ms == event.last_ms && shows(&offer.rendered.value, &host, event))
+            {
+                kept.push(object);
+                continue;
+            }
+            let (value, newest_ms) = (render(&object, &host, event), event.last_ms);
+            made.push(Made {
+                object,
+                value,
+                key: None,
+                heads: Vec::new(),
+                newest_ms,
+                over: false,
+                at: None,
+                common: None,
+            });
+        }
+        self.put_beside(unit, made, kept, before);
+    }
+}
+
+/// Whether a rendered event is up to date in all that its name leaves open.
+fn shows(shown: &Value, host: &str, event: &Event) -> bool {
+    shown["count"] == event.count
+        && shown["message"] == event.message
+        && shown["reportingInstance"] == host
+        && (shown["type"] == "Warning") == event.warning
+        && shown["firstTimestamp"] == time(event.first_ms)
+}
 
 /// An event's name: its object's name plus a content hash, so that a higher count creates no new event.
 pub(super) fn name(node: &NodeId, event: &Event) -> ApiRef {

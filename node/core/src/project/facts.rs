@@ -26,7 +26,7 @@ use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use skein_model::objects::{DAEMON_SET_KIND, NAMESPACE_KIND};
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::{Bids, SLOT_KIND, pod_uid};
-use skein_model::status::{Bid, Events, NodeStatus, PodStatus, STORAGE, storage_of};
+use skein_model::status::{Bid, NodeStatus, PodStatus, STORAGE, storage_of};
 
 use super::autoscaling::Autoscaling;
 use super::budgets::Budgets;
@@ -35,7 +35,7 @@ use super::node::{self, NODE_KIND};
 use super::pod::Template;
 use super::trouble::Trouble;
 use super::workload::{Summary, Tally};
-use super::{ApiRef, Made, Sources, Unit, event, metadata};
+use super::{ApiRef, Made, Sources, Unit, metadata};
 
 /// What a Node object's `spec.providerID` starts with; the node's id follows.
 const PROVIDER_PREFIX: &str = "skein://";
@@ -217,27 +217,6 @@ impl Facts {
             over: false,
             at: None,
         }]
-    }
-
-    pub(super) fn render_events(&self, sources: &Sources<'_>, node: &NodeId) -> Vec<Made> {
-        let report = sources.store.report(node, "events");
-        let events = report.and_then(|report| postcard::from_bytes::<Events>(&report.body).ok()).unwrap_or_default();
-        let host = self.node_name(node);
-        let make = |event: &skein_model::status::Event| {
-            let object = event::name(node, event);
-            let value = event::render(&object, &host, event);
-            Made {
-                object,
-                value,
-                key: None,
-                heads: Vec::new(),
-                newest_ms: event.last_ms,
-                over: false,
-                at: None,
-                common: None,
-            }
-        };
-        events.ring.iter().map(make).collect()
     }
 
     /// The lowest Node object that stands for a node.

@@ -38,6 +38,26 @@ fn ring(event: Event) -> Vec<u8> {
 }
 
 #[test]
+fn of_a_ring_only_the_events_that_changed_are_rendered_again() {
+    let mut rig = Rig::new(1);
+    rig.report_node(0);
+    let pod = ApiRef { kind: Kind::new("Pod"), namespace: "shop".into(), name: "web".into() };
+    let event = |reason: &str| pod_event(&pod, &json!("u"), (reason, "m", "agent"), 1_700_000_000_000);
+    let kind = Kind::new("Event");
+    let mut shown = |ring: Vec<Event>| {
+        rig.report(0, "events", &postcard::to_stdvec(&Events { ring }).unwrap());
+        rig.refresh(0);
+        let all = rig.projections[0].list(&kind, Some("shop")).map(|(_, event)| event.value.clone());
+        all.map(|event| (event["reason"].as_str().unwrap().to_owned(), event)).collect::<BTreeMap<_, _>>()
+    };
+    let first = shown(vec![event("Gone"), event("Same"), event("Again")]);
+    let second = shown(vec![event("Same"), Event { count: 4, ..event("Again") }, event("New")]);
+    assert_eq!(second.keys().collect::<Vec<_>>(), ["Again", "New", "Same"]);
+    assert_eq!(second["Again"]["count"], 4);
+    assert!(Arc::ptr_eq(&first["Same"], &second["Same"]));
+}
+
+#[test]
 fn what_keeps_a_pod_from_running_is_one_event_whether_its_node_has_it_still_or_not() {
     let mut rig = Rig::new(1);
     rig.report_node(0);
