@@ -5,6 +5,7 @@ use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use skein_kube::resource::Resource;
 use skein_kube::status::{self, Details, Status};
@@ -145,12 +146,25 @@ pub struct Versioned<'a> {
 
 impl Serialize for Versioned<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Some(fields) = self.value.as_object() else { return self.value.serialize(serializer) };
+        Managed { object: *self, fields: None }.serialize(serializer)
+    }
+}
+
+/// An object with its resourceVersion and, if given, the text of its `managedFields`.
+pub(crate) struct Managed<'a> {
+    pub(crate) object: Versioned<'a>,
+    pub(crate) fields: Option<&'a RawValue>,
+}
+
+impl Serialize for Managed<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Versioned { value, version } = self.object;
+        let Some(fields) = value.as_object() else { return value.serialize(serializer) };
         let mut map = serializer.serialize_map(Some(fields.len()))?;
         for (field, value) in fields {
             match value {
                 Value::Object(metadata) if field == "metadata" => {
-                    map.serialize_entry(field, &Metadata { metadata, version: self.version })?;
+                    map.serialize_entry(field, &Metadata { metadata, version, managed: self.fields })?;
                 }
                 _ => map.serialize_entry(field, value)?,
             }
@@ -179,14 +193,20 @@ pub fn set_version(object: &mut Value, version: u64) {
 struct Metadata<'a> {
     metadata: &'a Map<String, Value>,
     version: u64,
+    managed: Option<&'a RawValue>,
 }
 
 impl Serialize for Metadata<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         const FIELD: &str = "resourceVersion";
+        const MANAGED: &str = "managedFields";
+        let is_replaced = |field: &str| field == FIELD || (field == MANAGED && self.managed.is_some());
         let mut map = serializer.serialize_map(None)?;
-        for (field, value) in self.metadata.iter().filter(|(field, _)| *field != FIELD) {
+        for (field, value) in self.metadata.iter().filter(|(field, _)| !is_replaced(field)) {
             map.serialize_entry(field, value)?;
+        }
+        if let Some(managed) = self.managed {
+            map.serialize_entry(MANAGED, managed)?;
         }
         map.serialize_entry(FIELD, &self.version.to_string())?;
         map.end()
@@ -207,6 +227,15 @@ mod tests {
         assert_eq!(written, versioned.to_value());
         assert_eq!(written["metadata"], json!({"name": "a", "resourceVersion": "77"}));
         assert_eq!(written["spec"], value["spec"]);
+    }
+
+    #[test]
+    fn managers_are_written_as_they_were_rendered_and_only_once() {
+        let value = json!({"metadata": {"name": "a", "managedFields": []}});
+        let fields = serde_json::from_str(r#"[{"manager":"m"}]"#).ok();
+        let written = serde_json::to_string(&Managed { object: Versioned { value: &value, version: 7 }, fields }).ok();
+        let expected = r#"{"metadata":{"name":"a","managedFields":[{"manager":"m"}],"resourceVersion":"7"}}"#;
+        assert_eq!(written.as_deref(), Some(expected));
     }
 
     #[test]

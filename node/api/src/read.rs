@@ -1,6 +1,5 @@
 //! Get, list and watch: objects in the form that a client wants, with this peer's resourceVersions.
 
-use std::borrow::Cow;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use skein_kube::status::Status;
 use skein_kube::table::IncludeObject;
 use skein_model::rendered::Managers;
 
-use super::answer::{Answer, Versioned, bytes_answer, json_answer, set_version};
+use super::answer::{Answer, Managed, Versioned, bytes_answer, json_answer, set_version};
 use super::backend::{ApiRef, Authored, Rendered};
 use super::managers;
 use super::paging::Page;
@@ -246,13 +245,31 @@ fn selects(selector: Selector) -> Selects {
 
 fn shape(resource: Shown, form: Form) -> Shape {
     Box::new(move |object, managers, version, first, bytes| {
-        write_object(&resource, form, &listed(form, object, managers), version, first, bytes);
+        write_listed(&resource, form, Versioned { value: object, version }, managers, first, bytes);
     })
 }
 
-/// An object as lists and watches show it. Tables are for people, and omit `managedFields`.
-fn listed<'a>(form: Form, object: &'a Value, managers: &Managers) -> Cow<'a, Value> {
-    if matches!(form, Form::Table(..)) { Cow::Borrowed(object) } else { managers::added(object, managers) }
+/// Writes an object as lists and watches show it. Tables are for people, and omit `managedFields`.
+fn write_listed(
+    resource: &Shown,
+    form: Form,
+    object: Versioned<'_>,
+    managers: &Managers,
+    columns: bool,
+    bytes: &mut Vec<u8>,
+) {
+    let Versioned { value, version } = object;
+    match form {
+        Form::Table(..) => write_object(resource, form, value, version, columns, bytes),
+        // The usual case copies and parses nothing. Writing into memory does not fail.
+        Form::Object if resource.converted(value).is_none() => {
+            let fields = serde_json::from_str(managers::json(managers)).ok();
+            let _ = serde_json::to_writer(bytes, &Managed { object, fields });
+        }
+        Form::Object | Form::Metadata => {
+            write_object(resource, form, &managers::added(value, managers), version, columns, bytes);
+        }
+    }
 }
 
 fn form(asked: &ApiRequest<'_>) -> Result<Form, Status> {
@@ -330,7 +347,7 @@ fn items(shell: &Shell, resource: &Shown, objects: &[Arc<Rendered>], form: Form,
             bytes.push(b',');
         }
         let version = shell.hub.version_of(object.stamp);
-        write_object(resource, form, &listed(form, &object.value, &object.managers), version, false, &mut bytes);
+        write_listed(resource, form, Versioned { value: &object.value, version }, &object.managers, false, &mut bytes);
     }
     bytes.extend(b"]}");
     bytes
