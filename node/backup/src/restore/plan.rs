@@ -154,7 +154,7 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
         };
         keep_addresses(&mut object, live);
         let fields = differences(&object.value, &live.value);
-        if fields.is_empty() || lists_revocations(object) {
+        if fields.is_empty() || lists_revocations(&object) {
             continue;
         }
         let tried = cluster.call("PUT", format!("{}?dryRun=All", object.path()), without_owners(&object)).await;
