@@ -1,4 +1,7 @@
-"""What ten times the size costs: two nodes get Services, objects or pods, are measured, get ten times as many, and are measured again."""
+"""What ten times the size costs: two clusters of two nodes, one with ten times the other's Services, objects or pods.
+
+They take turns at each try, since a machine's speed can change by half from one minute to the next.
+"""
 
 import ctypes
 import http.client
@@ -8,9 +11,10 @@ import socket
 import ssl
 import statistics
 import time
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,7 +24,7 @@ from hosts import IMAGE, SERVE, TIMEOUT_S, Failure, Json, config_map, deployment
 
 FACTOR = 10
 # Of how many tries the median is taken.
-WRITES, READS, STARTS = 50, 9, 3
+WRITES, READS, STARTS = 50, 15, 3
 # How many clients create objects.
 CREATORS = 8
 # How long the nodes are left alone before a measurement.
@@ -141,48 +145,56 @@ def restart(cluster: Skein) -> float:
     return took
 
 
-def measure(cluster: Skein, subject: Subject, size: int) -> dict[str, float]:
-    """The median seconds of each row."""
-    path, took = f"{CORE}/{subject.resource}", {}
-    time.sleep(REST_S)
+def tries(cluster: Skein, subject: Subject, size: int) -> Iterator[tuple[str, float]]:
+    """The row and the seconds of each try. Their number does not depend on the size."""
+    path = f"{CORE}/{subject.resource}"
     with closing(Client(cluster)) as client:
-        items, took[f"a page of {SMALL_PAGE}"] = client.walk(path, SMALL_PAGE)
+        items, pages = client.walk(path, SMALL_PAGE)
         # Each namespace has a ConfigMap with the cluster's certificate.
         names = [item["metadata"]["name"] for item in items if item["metadata"]["name"] != "kube-root-ca.crt"]
         if len(names) != size:
             raise Failure(f"{path} lists {len(names)} objects, not {size}")
-        took[f"all pages of {USUAL_PAGE}"] = [sum(client.walk(path, USUAL_PAGE)[1]) for _ in range(READS)]
-        took["`skein status`"] = [seconds(cluster.status) for _ in range(READS)]
-        patches = ((names[number % size], {"metadata": {"annotations": {"write": f"{size}-{number}"}}}) for number in range(WRITES))
-        took["a patch"] = [seconds(client.call, "PATCH", f"{path}/{name}", patch) for name, patch in patches]
-        if subject.make:
-            took["a create"] = []
-            for number in range(WRITES):
-                name = f"extra-{size}-{number}"
-                took["a create"].append(seconds(client.call, "POST", path, subject.make(name)))
-                client.call("DELETE", f"{path}/{name}")
-    took["start-up"] = [restart(cluster) for _ in range(STARTS)]
-    return {row: statistics.median(figures) for row, figures in took.items()}
+        yield f"a page of {SMALL_PAGE}", statistics.median(pages)
+        for _ in range(READS):
+            yield f"all pages of {USUAL_PAGE}", sum(client.walk(path, USUAL_PAGE)[1])
+            yield "`skein status`", seconds(cluster.status)
+        for number in range(WRITES):
+            patch = {"metadata": {"annotations": {"write": str(number)}}}
+            yield "a patch", seconds(client.call, "PATCH", f"{path}/{names[number % size]}", patch)
+            if subject.make:
+                yield "a create", seconds(client.call, "POST", path, subject.make(f"extra-{number}"))
+                client.call("DELETE", f"{path}/extra-{number}")
+    for _ in range(STARTS):
+        yield "start-up", restart(cluster)
+
+
+def filled(labs: ExitStack, program: Path, name: str, size: int) -> Skein:
+    say(f"-- {size} {name}")
+    subject, hosts = SUBJECTS[name], labs.enter_context(lab(2))
+    # Only with engines is there a pod network, without which a Service is an object like any other.
+    engines = Engines(hosts) if name == "services" else None
+    cluster = Skein(hosts, program, engines, *([] if subject.make else [f"--max-pods={size}"]))
+    cluster.kubectl("create", "namespace", "scale")
+    if engines:
+        run_pods(cluster, 2, SERVE)
+    if subject.make:
+        create(cluster, f"{CORE}/{subject.resource}", [subject.make(f"one-{number}") for number in range(size)])
+    else:
+        run_pods(cluster, size, ["sleep", "1000000"])
+    return cluster
 
 
 def compare(program: Path, name: str) -> list[list[str]]:
-    subject, figures = SUBJECTS[name], []
+    subject = SUBJECTS[name]
     sizes = (subject.usual, FACTOR * subject.usual)
-    with lab(2) as hosts:
-        # Only with engines is there a pod network, without which a Service is an object like any other.
-        engines = Engines(hosts) if name == "services" else None
-        cluster = Skein(hosts, program, engines, *([] if subject.make else [f"--max-pods={sizes[1]}"]))
-        cluster.kubectl("create", "namespace", "scale")
-        if engines:
-            run_pods(cluster, 2, SERVE)
-        for before, size in zip((0, sizes[0]), sizes, strict=True):
-            say(f"-- {size} {name}")
-            if subject.make:
-                create(cluster, f"{CORE}/{subject.resource}", [subject.make(f"one-{number}") for number in range(before, size)])
-            else:
-                run_pods(cluster, size, ["sleep", "1000000"])
-            figures.append(measure(cluster, subject, size))
-    usual, large = figures
+    took: list[dict[str, list[float]]] = [defaultdict(list) for _ in sizes]
+    with ExitStack() as labs:
+        sides = [tries(filled(labs, program, name, size), subject, size) for size in sizes]
+        time.sleep(REST_S)
+        for turn in zip(*sides, strict=True):
+            for side, (row, figure) in zip(took, turn, strict=True):
+                side[row].append(figure)
+    usual, large = ({row: statistics.median(figures) for row, figures in side.items()} for side in took)
     rows = []
     for row in usual:
         ratio = large[row] / usual[row]
