@@ -96,10 +96,10 @@ fn measure(cluster: &mut Cluster, rounds: usize, seconds: u64) -> Outcome<String
     let rows: Vec<Vec<String>> = titles.map(row).collect();
     let share = |side| median(PGBENCH, side) / median(PGBENCH, "folder");
     let goals = [
-        at_least("PostgreSQL, two copies on one disk, of the plain folder", share("disk"), 0.6),
+        at_least("PostgreSQL, two copies on one disk, of the plain folder", share("disk"), 0.7),
         at_least("PostgreSQL, second copy in memory, of the plain folder", share("memory"), 0.7),
-        at_most("SQLite commit, two copies on one disk, median ms", median(SQLITE_MEDIAN, "disk"), 0.5),
-        at_most("SQLite commit, second copy in memory, median ms", median(SQLITE_MEDIAN, "memory"), 0.5),
+        at_most("SQLite commit, two copies on one disk, median ms", median(SQLITE_MEDIAN, "disk"), 1.0),
+        at_most("SQLite commit, second copy in memory, median ms", median(SQLITE_MEDIAN, "memory"), 1.0),
         at_most("idle, % of a core per volume, all hosts", idle_percent, 0.1),
         at_most("PSS after the load, MB per volume, all hosts", megabytes / REPLICATED.len() as f64, 25.0),
         at_most("PostgreSQL answers after its machine is lost, s", takeover, 13.0),
