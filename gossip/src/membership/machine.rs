@@ -469,6 +469,7 @@ impl Membership {
     fn settle(&mut self, now: Instant) {
         if std::mem::take(&mut self.swim.effects.rejoined) {
             self.counters.rejoins += 1;
+            self.swim.resume_probes();
             let mut linked: Vec<_> = self.members.intersection(&self.links).copied().collect();
             linked.shuffle(&mut self.rng);
             linked.into_iter().take(GREETINGS_AT_ONCE).for_each(|peer| self.greet(peer));

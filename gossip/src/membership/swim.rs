@@ -189,6 +189,12 @@ impl Swim {
         }
     }
 
+    /// foca stops probing when it takes a new identity, and begins again only at the next news. A node that is cut off at that moment
+    /// gets none, and would never notice that it is alone.
+    pub(super) fn resume_probes(&mut self) {
+        self.learn([]);
+    }
+
     /// Forgets a node that is no member any more.
     pub(super) fn forget(&mut self, member: Identity) {
         self.learn([Member::down(member)]);

@@ -246,6 +246,23 @@ fn the_survivor_of_two_notices_that_it_is_alone() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_as_it_takes_a_new_identity_notices_that_it_is_alone() {
+    let identity = |index, bump| Identity { node: id(index), bump };
+    // It is declared down, or it learns of a later identity of its own in a packet that foca drops.
+    for (dst, message) in [(1 << 20, foca::Message::TurnUndead), (2 << 20, foca::Message::Gossip)] {
+        let mut lan = Lan::new(3, 3, 0);
+        lan.run_ms(5000);
+        lan.side[0] = 1;
+        lan.run_ms(10);
+        let header = foca::Header { src: identity(1, 1 << 20), src_incarnation: 0, dst: identity(0, dst), message };
+        lan.input(0, Input::Frame { from: id(1), bytes: wire::write_swim(&postcard::to_stdvec(&header).unwrap()) });
+        assert_eq!(lan.nodes[0].counters().rejoins, 1);
+        lan.run_ms(10_000);
+        assert!(lan.nodes[0].alive().is_empty(), "{header:?}");
+    }
+}
+
+#[test]
 fn a_lost_link_between_two_healthy_nodes_is_no_verdict() {
     for seed in 0..10 {
         let mut lan = Lan::new(5, seed, 0);
