@@ -189,6 +189,21 @@ impl Notifier {
         Some(Delivery { message, if_sent, if_failed })
     }
 
+    /// Records the troubles that have lasted while the next attempt is not due, since they may be over by then. Call it after a
+    /// [`Notifier::poll`] that returned nothing.
+    pub fn record_unsent(&mut self, now_ms: u64, status: &Status, records: &Records) -> Edits {
+        if now_ms >= self.not_before_ms {
+            return Edits::new();
+        }
+        let (told, unsent) = (ids(records, Stage::Told), ids(records, Stage::Unsent));
+        let has_lasted = |id: &str| self.seen.get(id).is_some_and(|(first_ms, _)| first_ms + LASTED_MS <= now_ms);
+        let mut troubles = self.troubles(status);
+        troubles.retain(|Trouble { id, .. }| has_lasted(id) && !told.contains(&**id) && !unsent.contains(&**id));
+        troubles.truncate(MAX_RECORDS.saturating_sub(unsent.len()));
+        let record = |trouble| Record { stage: Stage::Unsent, ..told_record(trouble, now_ms, false) };
+        troubles.iter().map(|trouble| (self.key(now_ms), Some(record(trouble)))).collect()
+    }
+
     /// Takes the outcome of a delivery. The next [`Notifier::poll`] must see the edits that this returns.
     pub fn finish(&mut self, now_ms: u64, delivery: Delivery, error: Option<&SendError>, records: &Records) -> Edits {
         let Some(error) = error else {

@@ -4,7 +4,9 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use skein_web::status::{About, Facts, Level, Status, Trouble};
 
-use crate::{Format, HOLD_MS, Message, Notifier, Records, SendError, Target, TargetError, failure};
+use crate::{
+    Format, GATHER_MS, HOLD_MS, LASTED_MS, Message, Notifier, Records, SendError, Target, TargetError, failure,
+};
 
 const STEP_MS: u64 = 5_000;
 
@@ -52,12 +54,17 @@ impl Side {
         let before = self.received.len();
         for _ in 0..seconds * 1000 / STEP_MS {
             self.now_ms += STEP_MS;
-            let Some(delivery) = self.notifier.poll(self.now_ms, &self.status, &self.records) else { continue };
-            self.attempts += 1;
-            if self.error.is_none() {
-                self.received.push(delivery.message.clone());
-            }
-            for (key, record) in self.notifier.finish(self.now_ms, delivery, self.error.as_ref(), &self.records) {
+            let edits = match self.notifier.poll(self.now_ms, &self.status, &self.records) {
+                Some(delivery) => {
+                    self.attempts += 1;
+                    if self.error.is_none() {
+                        self.received.push(delivery.message.clone());
+                    }
+                    self.notifier.finish(self.now_ms, delivery, self.error.as_ref(), &self.records)
+                }
+                None => self.notifier.record_unsent(self.now_ms, &self.status, &self.records),
+            };
+            for (key, record) in edits {
                 self.records.remove(&key);
                 self.records.extend(record.map(|record| (key, record)));
             }
@@ -125,6 +132,19 @@ fn a_failing_target_is_recorded_tried_less_often_and_told_what_it_missed() {
 }
 
 #[test]
+fn a_trouble_that_comes_and_goes_between_two_attempts_is_named_by_the_next_leader() {
+    let mut side = Side::new("h1");
+    side.error = Some(SendError::Refused { code: 429, retry_after_ms: 600_000 });
+    side.run(100, &["a"]);
+    side.run(100, &["b"]);
+    assert_eq!(side.attempts, 1);
+    side.change_leader();
+    side.error = None;
+    let bodies = side.run(600, &[]);
+    assert!(bodies.concat().contains("came and went while messages failed: b is broken."), "{bodies:?}");
+}
+
+#[test]
 fn many_long_troubles_fit_into_a_message_for_discord() {
     let ids: Vec<String> = (0..90).map(|number| format!("{number}{}", "é".repeat(500))).collect();
     let mut side = Side::new("h1");
@@ -166,8 +186,7 @@ proptest! {
             side.error = fails.then_some(SendError::Timeout);
             let there: Vec<&str> = ids.into_iter().zip(there).filter_map(|(id, is)| is.then_some(id)).collect();
             side.run(seconds, &there);
-            // The longest backoff has passed by then.
-            if seconds > 330 {
+            if seconds * 1000 > LASTED_MS + GATHER_MS + 2 * STEP_MS {
                 lasted.extend(there);
             }
         }

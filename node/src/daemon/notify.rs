@@ -177,9 +177,12 @@ impl Leader {
         for (id, target) in &stored.targets {
             let Some(target) = target else { continue };
             let notifier = self.notifiers.entry(id.clone()).or_insert_with(|| Notifier::new(id, writer, now()));
-            if let Some(delivery) = notifier.poll(now(), &status, &stored.records_of(id)) {
+            let records = stored.records_of(id);
+            if let Some(delivery) = notifier.poll(now(), &status, &records) {
                 sending.push(send(target.clone(), delivery.message.clone()));
                 due.push((id, target, delivery));
+            } else {
+                unsaved.extend(notifier.record_unsent(now(), &status, &records));
             }
         }
         let outcomes = join_all(sending).await;
