@@ -5,6 +5,7 @@ use serde_json::json;
 use skein_crdt_state::{Edit, Scalar};
 use skein_model::network::chooser::Way;
 use skein_model::network::plan::{Far, Peer};
+use skein_model::network::policy::POLICY_KIND;
 use skein_model::network::subnet::Subnets;
 use skein_model::objects::{PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 
@@ -200,4 +201,20 @@ fn a_far_peer_of_the_last_run_stays_in_the_plan_without_a_report_or_a_link() {
         fixture.node.handle(now(12_000), Input::TunnelPaths([(address, way)].into()));
         assert_eq!((fixture.node.tunnel_address(&other), fixture.node.far_address(&other)), (dialled, Some(address)));
     }
+}
+
+#[test]
+fn a_write_makes_a_new_plan_only_if_a_plan_reads_its_kind() {
+    let mut fixture = founder(0);
+    let namespace = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
+    let mut is_planned_after = |kind: &str, at: u64| {
+        let label = Edit::set("metadata.labels.app", Scalar::str("web"));
+        fixture.node.timers.clear(&Wait::Network);
+        fixture.node.store.edit(now(at), &namespace.child(&Kind::new(kind), "web", 1), &[label], "m").unwrap();
+        fixture.node.handle(now(at), Input::Timeout);
+        fixture.node.timers.get(&Wait::Network).is_some()
+    };
+    assert!(!is_planned_after("ConfigMap", 5901));
+    assert!(is_planned_after(SERVICE_KIND, 5902));
+    assert!(is_planned_after(POLICY_KIND, 5903));
 }
