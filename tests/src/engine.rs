@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
+use skein_values::url::encode;
 
 use crate::failure::{Failure, Outcome, ensure};
 use crate::http::{Connection, Request, Response};
@@ -390,14 +391,4 @@ fn socket(directory: &Path) -> PathBuf {
 /// Where it is written down which process a host's engine is.
 fn noted(directory: &Path) -> PathBuf {
     directory.join("engine.process")
-}
-
-/// Percent-encodes what a query's value cannot hold.
-fn encode(text: &str) -> String {
-    text.bytes()
-        .map(|byte| match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' => char::from(byte).to_string(),
-            _ => format!("%{byte:02X}"),
-        })
-        .collect()
 }

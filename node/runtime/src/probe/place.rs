@@ -1,5 +1,7 @@
 //! The URL of an HTTP probe, and the resolution of a redirect's `Location` (RFC 3986, as far as HTTP needs it).
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
 /// A probe's URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ProbeUrl {
@@ -78,14 +80,8 @@ fn scheme(location: &str) -> Option<(&str, &str)> {
 
 /// Escapes characters that servers send but a request may not contain.
 fn escaped(location: &str) -> String {
-    let mut out = String::with_capacity(location.len());
-    for byte in location.trim().bytes() {
-        match byte.is_ascii_graphic() && !b"\"<>`".contains(&byte) {
-            true => out.push(char::from(byte)),
-            false => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    utf8_percent_encode(location.trim(), ESCAPED).to_string()
 }
 
 /// Removes `.` and `..` segments from a path, which may have a query.
