@@ -219,6 +219,7 @@ impl DockerEngine {
             return Ok(id);
         }
         let network_of = self.shared(spec.network_of.as_ref()).await?;
+        self.restore_name_files(spec)?;
         let mut body = container::create_body(&self.owner, spec, network_of.as_deref());
         if let (Some(other), Some(host)) = (self.shared(spec.pid_of.as_ref()).await?, body.host_config.as_mut()) {
             host.pid_mode = Some(format!("container:{other}"));

@@ -7,15 +7,16 @@ use serde_json::json;
 use skein_tests::cluster::Cluster;
 use skein_tests::failure::{Outcome, ensure};
 use skein_tests::lan_name;
-use skein_tests::manifests::core;
+use skein_tests::manifests::{apps, core};
 use skein_tests::requests::{Client, ask};
 use skein_tests::wait::eventually;
 
-use super::{MEMBERS, NAMESPACE, OUTSIDE, PATIENCE, PORT, Step, in_pod};
+use super::{MEMBERS, NAMESPACE, OUTSIDE, PATIENCE, PORT, Step, deployment, in_pod, on};
 
-pub(super) const STEPS: [(&str, Step); 2] = [
+pub(super) const STEPS: [(&str, Step); 3] = [
     ("a page has a name on the LAN, which goes on with the nodes that live", found_on_the_lan),
     ("a Service without ports passes every one, also by a name that Kubernetes does not take", passes_every_port),
+    ("a container that restarts resolves names, though its resolver's file was deleted", survives_deleted_files),
 ];
 
 fn found_on_the_lan(cluster: &mut Cluster) -> Outcome<String> {
@@ -56,4 +57,19 @@ fn passes_every_port(cluster: &mut Cluster) -> Outcome<String> {
     let answered = eventually("Redis at a port that its Service does not name", PATIENCE, answers);
     cluster.api(1).delete(&core(NAMESPACE, "services/any"))?;
     answered.map(|_| String::new())
+}
+
+fn survives_deleted_files(cluster: &mut Cluster) -> Outcome<String> {
+    let mut workload = deployment("restarted", 1, "", 0, &on(2));
+    workload["spec"]["template"]["spec"]["containers"][0]["command"] =
+        json!(["sh", "-c", "trap exit TERM; until [ -e /ended ]; do sleep 0.2; done"]);
+    cluster.api(2).create(&apps(NAMESPACE, "deployments"), &workload)?;
+    let folder = cluster.daemon(2).start().directory().join("sandboxes");
+    let run = |script: &str| in_pod(cluster, 2, "deployment/restarted", &["sh", "-c", script]);
+    eventually("a name in the first container", PATIENCE, || run("getent ahostsv4 db"))?;
+    std::fs::remove_dir_all(folder)?;
+    run(": >/ended")?;
+    let resolved = eventually("a name in the second", PATIENCE, || run("! [ -e /ended ] && getent ahostsv4 db"));
+    cluster.api(2).delete(&apps(NAMESPACE, "deployments/restarted"))?;
+    resolved.map(|_| String::new())
 }

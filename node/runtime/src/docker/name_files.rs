@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use skein_model::runtime::{ContainerInfo, ContainerRef};
 
 use super::sandbox::is_sandbox;
 
+/// The files, each mounted in `/etc`.
+const FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 /// The names that every pod knows.
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
                            ff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
@@ -48,8 +50,8 @@ impl NameFiles {
         }
         let own: Vec<String> = network.hosts.iter().map(|(names, address)| format!("{address}\t{names}\n")).collect();
         let hosts = format!("{LOCAL_HOSTS}{}", own.concat());
-        let files = [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", resolver)];
-        match files.iter().map(|(name, text)| self.write(&network.id, name, text)).collect::<io::Result<Vec<Mount>>>() {
+        let files = FILES.into_iter().zip([hosts, format!("{hostname}\n"), resolver]);
+        match files.map(|(name, text)| self.write(&network.id, name, &text)).collect::<io::Result<Vec<Mount>>>() {
             Ok(mounts) => host.mounts = Some(mounts),
             Err(error) => {
                 tracing::warn!("pod {} starts more slowly: {}: {error}", network.pod, self.0.display());
@@ -60,6 +62,18 @@ impl NameFiles {
             host.sysctls.get_or_insert_default().insert("net.ipv6.conf.all.disable_ipv6".to_owned(), "1".to_owned());
         }
         body.network_disabled = Some(true);
+    }
+
+    /// Writes the files again that were deleted while their sandbox, whose `/etc` is at `etc`, still has them mounted. The engine would
+    /// start a container without them, and it could resolve no name.
+    pub(super) fn restore(&self, id: &ContainerRef, etc: &Path) -> io::Result<()> {
+        for name in FILES {
+            let is_deleted = fs::metadata(etc.join(name)).is_ok_and(|mounted| mounted.nlink() == 0);
+            if is_deleted && !self.folder(id).join(name).exists() {
+                self.write(id, name, &fs::read_to_string(etc.join(name))?)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn remove(&self, id: &ContainerRef) {

@@ -182,6 +182,15 @@ impl DockerEngine {
         created.map(|created| created.id).map_err(|error| StartError::create(messages::of(&error)))
     }
 
+    /// Makes sure that a container finds the hosts and resolver of the sandbox that it joins.
+    pub(super) fn restore_name_files(&self, spec: &ContainerSpec) -> Result<(), StartError> {
+        let sandbox = spec.network_of.as_ref().filter(|id| is_sandbox(id));
+        let Some((id, pid)) = sandbox.and_then(|id| Some((id, self.sandbox_of(&id.uid)?))) else { return Ok(()) };
+        let restored = self.name_files.restore(id, &PathBuf::from(format!("/proc/{pid}/root/etc")));
+        restored
+            .map_err(|error| StartError::create(format!("its deleted files in sandboxes/ cannot be written: {error}")))
+    }
+
     /// The pid of a pod's sandbox.
     fn sandbox_of(&self, uid: &str) -> Option<i64> {
         let sandboxes = self.sandboxes();
