@@ -206,6 +206,8 @@ fn a_far_peer_of_the_last_run_stays_in_the_plan_without_a_report_or_a_link() {
 #[test]
 fn a_write_makes_a_new_plan_only_if_a_plan_reads_its_kind() {
     let mut fixture = founder(0);
+    // A plan is made of rendered objects.
+    fixture.node.config.serves_api = true;
     let namespace = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     let mut is_planned_after = |kind: &str, at: u64| {
         let label = Edit::set("metadata.labels.app", Scalar::str("web"));
