@@ -176,7 +176,9 @@ impl<'v> StatefulSet<'v> {
             return false;
         }
         let stays = matches!(condition, Condition::Held | Condition::HeldUntil(_));
-        if !stays && !self.has_claims(builder, ordinal) {
+        // As in Kubernetes, a pod that has its node and waits for a deleted claim gets a new one.
+        let waits = |pod: &PodView| pod.status.is_some() && !pod.has_running_container() && !view.is_lost(&pod.node);
+        if (!stays || slot.pod.as_ref().is_some_and(waits)) && !self.has_claims(builder, ordinal) {
             return false;
         }
         match condition {

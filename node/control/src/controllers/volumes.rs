@@ -20,6 +20,7 @@ use crate::view::{NodeView, PodView, SlotView, View, VolumeClaimView, WorkloadVi
 mod binding;
 mod copies;
 pub(super) mod reclaim;
+mod users;
 
 /// Maximum writes per claim of a scheduled pod: two binding notes and the node.
 pub(super) const WRITES_PER_CLAIM: usize = 3;
@@ -47,6 +48,15 @@ impl VolumeConstraint {
         }
     }
 
+    fn allows(&self, node: NodeId) -> bool {
+        match self {
+            VolumeConstraint::Anywhere => true,
+            VolumeConstraint::On(only) => *only == node,
+            VolumeConstraint::Among(nodes) => nodes.contains(&node),
+            VolumeConstraint::Nowhere(_) => false,
+        }
+    }
+
     /// Why a pod is unschedulable; `None` if volumes are not the cause.
     pub(super) fn why_not(&self, room: &Room<'_>, needs: &PodNeeds, index: u32) -> Option<String> {
         match self {
@@ -71,8 +81,8 @@ pub(super) struct Volumes<'v> {
     used: BTreeSet<NameKey>,
     /// Where this plan places the pods of replicated claims.
     placed: BTreeMap<NameKey, NodeId>,
-    /// The pods that name each claim; computed lazily for replicated claims.
-    copy_users: OnceCell<copies::Users<'v>>,
+    /// The pods that name each claim; computed lazily for replicated and unbound claims.
+    named_by: OnceCell<users::Users<'v>>,
     /// The slots and ownerless pods that use each claim; computed lazily for single-pod claims.
     users: OnceCell<BTreeMap<NameKey, Vec<&'v ObjectKey>>>,
 }
@@ -103,7 +113,7 @@ impl<'v> Volumes<'v> {
             taken: BTreeSet::new(),
             used: BTreeSet::new(),
             placed: BTreeMap::new(),
-            copy_users: OnceCell::new(),
+            named_by: OnceCell::new(),
             users: OnceCell::new(),
         }
     }

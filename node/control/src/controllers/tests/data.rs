@@ -7,6 +7,7 @@ use skein_model::objects::home::{FolderState, Home};
 use skein_model::objects::persistent_volume::{PersistentVolume, STORAGE_CLASS_KIND};
 use skein_model::objects::terminating::{CLAIM_PROTECTION, Deletion, DeletionStep, VOLUME_PROTECTION};
 use skein_model::objects::volume_claim::{Flag, VOLUME_KIND, volume_name};
+use skein_model::status::Phase;
 use skein_values::storage::ABANDON_ANNOTATION;
 
 use super::copies::{record, running, targets};
@@ -109,6 +110,30 @@ fn a_deleted_claim_waits_for_its_pods_and_its_volume_for_it() {
     world.delete(&workload);
     world.settle();
     assert!(!world.store.is_live(&key) && !world.store.is_live(&disk));
+}
+
+#[test]
+fn a_pod_that_outlives_its_claim_gives_the_next_claim_of_that_name_its_node() {
+    let (mut world, key, _) = in_use(PLAIN);
+    let (_, pod) = world.pods().remove(0);
+    world.delete(&key);
+    let next = claim(&mut world, "data", &serde_json::from_str(PLAIN).unwrap());
+    world.settle();
+    assert_eq!((home(&world, &next).node, world.pods().remove(0).1.uid), (pod.node, pod.uid));
+}
+
+#[test]
+fn a_stateful_set_replaces_a_deleted_claim_once_its_pod_waits_for_it() {
+    let mut world = World::new(3);
+    world.create_in("StatefulSet.apps", "db", &database(1, &json!({})));
+    world.live(|_| true);
+    let (slot, pod) = world.pods().remove(0);
+    world.delete(&World::namespace().child(&Kind::new("PersistentVolumeClaim"), "data-db-0", 1));
+    world.settle();
+    assert_eq!(homes(&mut world), [], "the name stays free for an undo while the pod runs");
+    world.report_pod(&slot, &pod, Phase::Pending, false);
+    world.settle();
+    assert_eq!(homes(&mut world), [("data-db-0".to_owned(), Some(pod.node))]);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 use skein_model::copies::{DEFAULT_COUNT, Note, Volume};
+use skein_model::objects::DAEMON_SET_KIND;
 use skein_model::objects::persistent_volume::{PersistentVolume, UNSUPPORTED};
 use skein_model::objects::volume_claim::{Flag, VolumeClaim, note_network_claims};
 use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
@@ -36,12 +37,30 @@ impl<'v> Volumes<'v> {
                 }
             }
         }
+        steps.extend(self.bind_for_placed_pods());
         steps.extend(view.volume_claims.values().filter_map(|known| self.note_local(known)));
         steps.extend(self.reconcile_copies());
         if !view.volume_claims.is_empty() {
             let has_nfs = volumes.values().any(PersistentVolume::is_on_network);
             let concerned = view.workloads.iter().filter(|workload| has_nfs || workload.has_network_claims);
             steps.extend(concerned.filter_map(|workload| self.note_network(workload)));
+        }
+        steps
+    }
+
+    /// Binds claims whose first pod has its node already. A claim is protected only from pods that the deleting node knows of, so a
+    /// pod can outlive it across a partition, and then meets a new claim of that name.
+    fn bind_for_placed_pods(&mut self) -> Vec<Step> {
+        let (view, mut steps) = (self.view, Vec::new());
+        for (name, _) in view.volume_claims.iter().filter(|(_, known)| !known.claim.has_volume()) {
+            // A DaemonSet has a pod everywhere, so none of them is the first.
+            let mut users = self.users_of(name).iter().filter(|user| user.workload.kind().as_str() != DAEMON_SET_KIND);
+            let first = users.find_map(|user| {
+                let node =
+                    user.node.filter(|node| self.home(user.workload, &user.claims, Some(user.slot)).allows(*node));
+                Some((user.claims.clone(), node?))
+            });
+            steps.extend(first.into_iter().flat_map(|(claims, node)| self.bind(&claims, node)));
         }
         steps
     }

@@ -8,31 +8,17 @@ use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
 use skein_model::copies::{self, Note, Record, Source, Volume, note_copied_claims};
 use skein_model::objects::DAEMON_SET_KIND;
-use skein_model::objects::needs::PodNeeds;
 
 use super::Volumes;
+use super::users::User;
 use crate::controllers::Step;
 use crate::scheduler::filter;
-use crate::view::{NodeView, PodView, View, VolumeClaimView, WorkloadView, uses_resources};
+use crate::view::{NodeView, VolumeClaimView, WorkloadView};
 
 mod sites;
 
 /// How long a node may be unreachable before its copies are made elsewhere. A reboot should not move data.
 const REPLACE_AFTER: Duration = Duration::from_secs(300);
-
-/// A pod, placed or not, that names a claim.
-#[derive(Debug, Clone)]
-pub(super) struct User<'v> {
-    slot: &'v ObjectKey,
-    /// Where it runs or is about to, unless that node is lost.
-    node: Option<NodeId>,
-    needs: &'v PodNeeds,
-    /// All its claims.
-    claims: Vec<NameKey>,
-}
-
-/// The pods that name each claim.
-pub(super) type Users<'v> = BTreeMap<NameKey, Vec<User<'v>>>;
 
 impl<'v> Volumes<'v> {
     /// Notes which claims and workloads are replicated, and where copies should be. Only a majority can act on that.
@@ -228,35 +214,5 @@ impl<'v> Volumes<'v> {
         let Source::Volume(name) = &volume.source else { return None };
         let incarnations = name.with_incarnation(1)..=name.with_incarnation(u32::MAX);
         self.view.policies.copied.range(incarnations).next().map(|(_, source)| source)
-    }
-
-    fn users_of(&self, claim: &NameKey) -> &[User<'v>] {
-        self.copy_users.get_or_init(|| self.find_copy_users()).get(claim).map(Vec::as_slice).unwrap_or_default()
-    }
-
-    fn find_copy_users(&self) -> Users<'v> {
-        let view: &'v View = self.view;
-        let mut users = Users::new();
-        let mut add = |workload: &ObjectKey, slot: &'v ObjectKey, needs: &'v PodNeeds, pod: Option<&PodView>| {
-            let claims = self.claimed(workload, slot.name(), needs);
-            let node = pod.filter(|pod| uses_resources(pod) && !view.is_lost(&pod.node)).map(|pod| pod.node);
-            for name in &claims {
-                users.entry(name.clone()).or_default().push(User { slot, node, needs, claims: claims.clone() });
-            }
-            !claims.is_empty()
-        };
-        for workload in &view.workloads {
-            for set in &workload.sets {
-                // If one slot of a set claims nothing, none does.
-                let _ = set
-                    .slots
-                    .iter()
-                    .all(|slot| add(&workload.key, &slot.key, &set.spec.template.needs, slot.pod.as_ref()));
-            }
-        }
-        for solo in &view.pods {
-            add(&solo.key, &solo.key, &solo.needs, solo.pod.as_ref());
-        }
-        users
     }
 }
