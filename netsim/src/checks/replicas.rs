@@ -5,12 +5,16 @@ use std::collections::BTreeMap;
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 use skein_model::objects::JOB_KIND;
+use skein_model::request::WriteOp;
 use skein_model::runtime::ContainerInfo;
 use skein_model::slot::SLOT_KIND;
 use skein_model::status::{Bid, NodeStatus, PodStatus};
 
+use super::leaderless::DETECTION_US;
 use super::quorum::stranded;
-use crate::world::World;
+use crate::counts::Excuse;
+use crate::oracle::UserWrite;
+use crate::world::{CHECK_INTERVAL_US, World};
 
 /// What runs and should not, or should and does not.
 pub(super) fn check(world: &World) -> Option<String> {
@@ -47,7 +51,8 @@ pub(super) fn check(world: &World) -> Option<String> {
         let places = by_slot.remove(&pod.key().to_string()).unwrap_or_default();
         let won = skein_model::slot::winner(&skein_model::slot::values(pod), &bids_on(store, pod.key()));
         let stays = won.is_some_and(|won| store.members().is_active(&won.node));
-        if places.len() > 1 || (stays && places.is_empty()) {
+        let is_missing = stays && places.is_empty() && world.counter.judges("replicas", was_refused(world, store, pod));
+        if places.len() > 1 || is_missing {
             let places: Vec<_> = places.iter().map(|(host, info)| (host, info.id.attempt)).collect();
             return Some(format!("attempts {places:?} run for {}: {}", pod.key(), why(store, pod)));
         }
@@ -56,24 +61,42 @@ pub(super) fn check(world: &World) -> Option<String> {
     Some(format!("an orphan of {slot} runs on {:?}", places.iter().map(|(host, _)| host).collect::<Vec<_>>()))
 }
 
+/// An ownerless pod fails for good if its node has no room for it, which only a leader that was not in touch with all can cause.
+/// The node's report can only take the excuse away.
+fn was_refused(world: &World, store: &Store, pod: &ObjectState) -> Option<Excuse> {
+    let creates =
+        |write: &UserWrite| matches!(&write.op, WriteOp::Create { name, .. } if *name == pod.key().name_key());
+    let created_us = world.oracle.all().filter(|(_, write)| creates(write)).map(|(_, write)| write.asked_us).min();
+    let hosts: Vec<usize> = (0..world.hosts.len()).collect();
+    let from_us = created_us.unwrap_or(0).saturating_sub(DETECTION_US);
+    let was_apart = !world.watch.components.were_together(&hosts, from_us, world.now_us - CHECK_INTERVAL_US);
+    (was_apart && reports(store, pod).iter().any(|status| status.reason == "OutOfcpu")).then_some(Excuse::NoRoom)
+}
+
 /// Whether a slot is an index of a Job: its pod ends by itself.
 pub(super) fn is_of_job(slot: &ObjectKey) -> bool {
     slot.outermost(2).is_some_and(|workload| workload.kind().as_str() == JOB_KIND)
 }
 
-/// A slot's placements and pod statuses, for the failure report.
-fn why(store: &Store, slot: &ObjectState) -> String {
+/// The statuses of the pods that are placed in a slot.
+fn reports(store: &Store, slot: &ObjectState) -> Vec<PodStatus> {
     let values = skein_model::slot::values(slot);
     let reported = values.iter().filter_map(|value| {
         let uid = skein_model::slot::pod_uid(&store.cluster(), slot.key(), &value.write);
         let report = store.report(&value.placement.node?, &format!("pod/{uid}"))?;
         postcard::from_bytes::<PodStatus>(&report.body).ok()
     });
+    reported.collect()
+}
+
+/// A slot's placements and pod statuses, for the failure report.
+fn why(store: &Store, slot: &ObjectState) -> String {
+    let values = skein_model::slot::values(slot);
     let describe = |status: PodStatus| {
         let containers: Vec<_> = status.containers.iter().map(|container| &container.state).collect();
         format!("{:?} {} {} {containers:?}", status.phase, status.reason, status.message)
     };
-    let reported: Vec<String> = reported.map(describe).collect();
+    let reported: Vec<String> = reports(store, slot).into_iter().map(describe).collect();
     format!("values {values:?}, reports {reported:?}, claims {:?}", bids_on(store, slot.key()))
 }
 

@@ -39,6 +39,8 @@ struct Pod {
     is_heard: bool,
     /// The address that its own network had then.
     address: Option<String>,
+    /// Whether the host's clock was set back after that network started, so that the pod seems to be older.
+    predates_network: bool,
 }
 
 /// The pods that run, and the slots that were served when all agreed.
@@ -64,6 +66,7 @@ impl Served {
             start: host.start,
             is_heard,
             address: address(host, &info.id.uid),
+            predates_network: sandbox(host, &info.id.uid).is_some_and(|it| it.started_at_ms > info.started_at_ms),
         };
         if &*info.id.container != SANDBOX {
             self.pods.entry((host.number, info.id.clone())).or_insert(pod);
@@ -120,6 +123,8 @@ impl Served {
             Some(Excuse::SpecChanged)
         } else if may_preempt(world) {
             Some(Excuse::Preempted)
+        } else if host.start != pod.start && pod.predates_network {
+            Some(Excuse::ClockSetBack)
         } else if host.start != pod.start && !is_placed {
             Some(Excuse::CopiesLost)
         } else {
@@ -162,8 +167,12 @@ impl Served {
     }
 }
 
+fn sandbox<'a>(host: &'a Host, uid: &str) -> Option<&'a ContainerInfo> {
+    host.engine.sandboxes().find(|sandbox| *sandbox.id.uid == *uid)
+}
+
 fn address(host: &Host, uid: &str) -> Option<String> {
-    host.engine.sandboxes().find(|sandbox| *sandbox.id.uid == *uid)?.ip.clone()
+    sandbox(host, uid)?.ip.clone()
 }
 
 /// Whether a user has asked for pods with a priority. Only scripts do.
