@@ -51,6 +51,8 @@ pub enum Excuse {
     OtherFault,
     /// A pod that uses the volume was placed at that site.
     PodElsewhere,
+    /// A request that got no reply may have removed the value.
+    Unanswered,
     /// A value may stem from a request whose timestamp no reply has told.
     WriterUnknown,
 }

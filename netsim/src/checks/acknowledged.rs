@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use skein_crdt_state::{ObjectKey, ObjectState, Scalar, Store, WriteId};
+use skein_crdt_state::{Edit, ObjectKey, ObjectState, Scalar, Store, WriteId};
 use skein_model::request::WriteOp;
 
+use crate::counts::Excuse;
+use crate::oracle::{Answer, UserWrite};
 use crate::world::World;
 
 /// A write that was lost.
@@ -37,7 +39,11 @@ pub(super) fn check(world: &World) -> Option<String> {
         for edit in edits.iter().filter(|edit| edit.value.is_some()) {
             let is_accounted_for =
                 |head| is_kept(world, object, &edit.path, head) || was_removed(world, &edit.path, head);
-            if !reply.heads.iter().any(is_accounted_for) {
+            let excuse = || {
+                let has_arrived = reply.heads.iter().any(|head| is_in_history(world, object, head));
+                (has_arrived && may_be_removed(world, asked, &reply.key, &edit.path)).then_some(Excuse::Unanswered)
+            };
+            if !reply.heads.iter().any(is_accounted_for) && world.counter.judges("acknowledged", excuse()) {
                 let shown = object.leaf(&edit.path);
                 return Some(format!(
                     "{} {}: an acknowledged value is gone without a trace: {:?} by {:?}, there is {shown:?}",
@@ -75,7 +81,7 @@ fn lost_external_value(
 
 /// Whether a field's winning or conflicting values include this write or a causal successor.
 fn is_kept(world: &World, object: &ObjectState, path: &str, write: &WriteId) -> bool {
-    if !object.changes().keys().any(|known| known == write || world.oracle.descends(*known, write)) {
+    if !is_in_history(world, object, write) {
         return false;
     }
     let Some(leaf) = object.leaf(path) else { return true };
@@ -83,12 +89,27 @@ fn is_kept(world: &World, object: &ObjectState, path: &str, write: &WriteId) -> 
     shown.into_iter().any(|id| descends(object, id, write) || world.oracle.descends(id, write))
 }
 
+fn is_in_history(world: &World, object: &ObjectState, write: &WriteId) -> bool {
+    object.changes().keys().any(|known| world.oracle.descends(*known, write))
+}
+
+/// Whether a later request to remove the field got no reply, and so may have taken effect.
+fn may_be_removed(world: &World, write: &UserWrite, object: &ObjectKey, path: &str) -> bool {
+    world.oracle.all().any(|(_, later)| {
+        let WriteOp::Edit { key, edits, .. } = &later.op else { return false };
+        later.answer == Answer::Unknown && later.asked_us >= write.asked_us && key == object && removes(edits, path)
+    })
+}
+
+fn removes(edits: &[Edit], path: &str) -> bool {
+    edits.iter().any(|edit| *edit.path == *path && edit.value.is_none())
+}
+
 /// Whether a user removed the field with a write that had seen this one. A concurrent value may stand in its place.
 fn was_removed(world: &World, path: &str, write: &WriteId) -> bool {
     world.oracle.acknowledged().any(|(asked, reply)| {
         let WriteOp::Edit { edits, .. } = &asked.op else { return false };
-        edits.iter().any(|edit| *edit.path == *path && edit.value.is_none())
-            && reply.heads.iter().any(|head| world.oracle.descends(*head, write))
+        removes(edits, path) && reply.heads.iter().any(|head| world.oracle.descends(*head, write))
     })
 }
 
