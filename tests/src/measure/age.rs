@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::figures::{Figures, short, table};
 use crate::api::MERGE_PATCH;
 use crate::cluster::Cluster;
+use crate::daemon::Start;
 use crate::failure::{Outcome, ensure};
 use crate::lab::Lab;
 use crate::manifests::{apps, sleeper};
@@ -34,9 +35,14 @@ type Request = (&'static str, String, Value);
 /// The requests of one step, by its number.
 type Step = fn(usize) -> Vec<Request>;
 
-/// What ages, by how many steps at full size.
-const AGES: [(&str, usize, Step); 3] =
-    [("renewals of a Lease", 200_000, renewal), ("edits of a template", 20_000, edit), ("past Jobs", 100_000, job)];
+/// What ages, by how many steps at full size, and for how many days the trash keeps what is deleted. It does not take the Jobs that a
+/// CronJob makes, but it takes those of a client.
+const AGES: [(&str, usize, Step, u32); 4] = [
+    ("renewals of a Lease", 200_000, renewal, 7),
+    ("edits of a template", 20_000, edit, 7),
+    ("past Jobs", 100_000, job, 0),
+    ("Jobs that fill the trash", 100_000, job, 7),
+];
 
 /// Measures so many percent of the full size, and returns a table.
 ///
@@ -44,10 +50,10 @@ const AGES: [(&str, usize, Step); 3] =
 /// When a daemon does not start, or refuses a write.
 pub fn run(percent: usize) -> Outcome<String> {
     let mut rows = Vec::new();
-    for (name, full, step) in AGES {
+    for (name, full, step, trash_days) in AGES {
         let steps = full * percent / 100;
         say(&format!("-- {steps} {name}"));
-        let ((fresh, _), (aged, took_ms)) = (after(FRESH, step)?, after(steps, step)?);
+        let ((fresh, _), (aged, took_ms)) = (after(FRESH, step, trash_days)?, after(steps, step, trash_days)?);
         let first: Figures = took_ms.iter().take(TIMED).copied().collect();
         let last: Figures = took_ms.iter().rev().take(TIMED).copied().collect();
         let pairs = aged.into_iter().zip(fresh).chain([(last.median(), first.median())]);
@@ -68,8 +74,9 @@ pub fn run(percent: usize) -> Outcome<String> {
 }
 
 /// A new daemon takes so many steps, is killed and starts again: its figures in the table's order, and each step's milliseconds.
-fn after(steps: usize, step: Step) -> Outcome<([f64; 6], Vec<f64>)> {
-    let mut cluster = Cluster::form(Lab::build(0, 1)?, 1)?;
+fn after(steps: usize, step: Step, trash_days: u32) -> Outcome<([f64; 6], Vec<f64>)> {
+    let mut cluster =
+        Cluster::form_with(Lab::build(0, 1)?, 1, |host| Start::on(host).with("trash-days", trash_days))?;
     cluster.agreed_leader(&[1], WITHIN)?;
     let api = cluster.api(1);
     let mut connection = api.connect(WITHIN)?;
