@@ -75,8 +75,7 @@ pub fn run(percent: usize) -> Outcome<String> {
 
 /// A new daemon takes so many steps, is killed and starts again: its figures in the table's order, and each step's milliseconds.
 fn after(steps: usize, step: Step, trash_days: u32) -> Outcome<([f64; 6], Vec<f64>)> {
-    let mut cluster =
-        Cluster::form_with(Lab::build(0, 1)?, 1, |host| Start::on(host).with("trash-days", trash_days))?;
+    let mut cluster = Cluster::form_with(Lab::build(0, 1)?, 1, |host| Start::on(host).with("trash-days", trash_days))?;
     cluster.agreed_leader(&[1], WITHIN)?;
     let api = cluster.api(1);
     let mut connection = api.connect(WITHIN)?;
