@@ -240,9 +240,19 @@ impl Former {
                 Some(entry) if entry.stage == Stage::Kept => {
                     Ok(Some(Choice { source: source.clone(), awaited: Vec::new() }))
                 }
+                // A node lists a copy that has left its trash only when it next looks at its disk.
+                Some(entry) if self.copies.is_some() && entry.stage == Stage::Returned(self.key.clone()) => {
+                    let node = source.node;
+                    Ok(Some(Choice { source: Revived { from: self.key.clone(), node }, awaited: vec![node] }))
+                }
                 _ if entries.contains_key(&source.node) => Err(Obstacle::Gone),
                 _ => Err(Obstacle::Unreachable(vec![source.node])),
             };
+        }
+        if let Some(source) =
+            self.revived.as_ref().filter(|source| own.get(&source.node).is_some_and(|it| is_unused(it)))
+        {
+            return Ok(choice(source.node));
         }
         let record = newest_record(&own);
         let mut holders: Vec<NodeId> = self.node.into_iter().collect();
@@ -271,6 +281,11 @@ type OfClaim<'a> = BTreeMap<NodeId, &'a Entry>;
 
 fn entries_of<'a>(claim: &ObjectKey, entries: &'a Entries) -> OfClaim<'a> {
     entries.iter().filter_map(|(node, all)| Some((*node, all.iter().find(|entry| entry.claim == *claim)?))).collect()
+}
+
+/// Whether a copy that came out of the trash was never served, so that no other copy can be newer.
+fn is_unused(entry: &Entry) -> bool {
+    entry.has_data() && entry.copy.as_ref().is_some_and(|copy| copy.state == CopyState::Complete && copy.epoch == 0)
 }
 
 fn newest_record<'a>(own: &OfClaim<'a>) -> Option<&'a Record> {

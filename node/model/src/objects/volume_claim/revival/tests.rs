@@ -118,3 +118,21 @@ fn a_claim_that_was_deleted_before_it_got_its_data_passes_that_on() {
     assert_eq!(choice, Ok(Some(Choice { source, awaited: Vec::new() })));
     assert_eq!(chosen(&second, &Entries::from([(A, folder(Stage::Returned(key(2))))]), true), Err(Obstacle::Gone));
 }
+
+#[test]
+fn a_copy_that_came_back_and_was_never_served_comes_back_again() {
+    let second = former(2, copied().edits(&Revived { from: key(1), node: A }));
+    let returned = copy(Stage::Returned(key(2)), 1, &record(A, 1, &[A, B]));
+    let choose = |own: Option<(Stage, u64)>| {
+        let own = own.map(|(stage, epoch)| {
+            let facts = CopyFacts { state: CopyState::Complete, origin: ORIGIN, epoch, record: None };
+            Entry { stage, ..Entry::in_place(key(2), 6, Some(facts)) }
+        });
+        second.choose(&Entries::from([(A, returned.iter().cloned().chain(own).collect())]), None, false)
+    };
+    let choice = |awaited| Ok(Some(Choice { source: Revived { from: key(2), node: A }, awaited }));
+    assert_eq!(choose(None), choice(vec![A]), "its node has not listed it yet");
+    assert_eq!(choose(Some((Stage::InPlace, 0))), choice(vec![A]));
+    assert_eq!(choose(Some((Stage::Kept, 0))), choice(vec![]));
+    assert_eq!(choose(Some((Stage::Kept, 1))), Err(Obstacle::Stale { best: A, silent: vec![] }));
+}
