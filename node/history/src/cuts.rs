@@ -1,4 +1,11 @@
 //! The times in which this node was apart from others. The [merge report](crate::report::Merge) says what happened in them.
+//!
+//! 1. An absence begins when the peer fell silent, which is seconds before the failure detector declares it down.
+//! 2. A peer that this node never suspected is absent only from the moment it is declared down. It said goodbye, or the news is old: when
+//!    a partition heals, each side spreads that the other's machines are down, and for a moment their neighbours believe it.
+//! 3. An absence shorter than [`MIN_ABSENCE_MS`] is no cut. With rule 2, that keeps such neighbours on their own side.
+//! 4. Peers that vanish together and return together are one cut, if they were all absent for [`MIN_ABSENCE_MS`] at once.
+//! 5. When one suspect is declared down, the other suspects are absent too. A short partition may end before their turn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,6 +14,10 @@ use skein_gossip::NodeId;
 
 /// The most cuts that are remembered; the oldest go.
 const MAX_CUTS: usize = 64;
+/// The shortest absence that counts, in milliseconds. The failure detector needs longer to notice one; old news is refuted sooner.
+const MIN_ABSENCE_MS: u64 = 2_000;
+/// The longest silence before a suspicion that counts as absence. In a large cluster, peers that are well do not talk for minutes.
+const MAX_SILENCE_MS: u64 = 20_000;
 /// Peers that vanish within so many milliseconds of each other, and return so too, were on one side.
 const TOGETHER_MS: u64 = 30_000;
 
@@ -24,24 +35,40 @@ pub struct Cut {
 /// The cuts that have ended, and since when each absent peer is away.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cuts {
+    /// When each suspect was last heard.
+    #[serde(skip)]
+    suspects: BTreeMap<NodeId, u64>,
     away_since_ms: BTreeMap<NodeId, u64>,
     ended: VecDeque<Cut>,
 }
 
 impl Cuts {
-    /// A peer is gone.
-    pub fn lost(&mut self, peer: NodeId, last_heard_ms: u64) {
-        self.away_since_ms.entry(peer).or_insert(last_heard_ms);
+    /// A peer is suspected after a silence of so many milliseconds.
+    pub fn suspected(&mut self, peer: NodeId, silence_ms: u64, wall_ms: u64) {
+        self.suspects.insert(peer, wall_ms.saturating_sub(silence_ms.min(MAX_SILENCE_MS)));
+    }
+
+    /// A peer is declared down.
+    pub fn lost(&mut self, peer: NodeId, wall_ms: u64) {
+        let is_suspect = self.suspects.contains_key(&peer);
+        let absent = if is_suspect { std::mem::take(&mut self.suspects) } else { [(peer, wall_ms)].into() };
+        for (peer, from_ms) in absent {
+            self.away_since_ms.entry(peer).or_insert(from_ms);
+        }
     }
 
     /// A peer is alive. Returns whether it had been gone.
     pub fn found(&mut self, peer: NodeId, wall_ms: u64) -> bool {
+        self.suspects.remove(&peer);
         let Some(from_ms) = self.away_since_ms.remove(&peer) else { return false };
+        if wall_ms.saturating_sub(from_ms) < MIN_ABSENCE_MS {
+            return true;
+        }
         let is_same = |cut: &&mut Cut| {
             let is_close = cut.from_ms.abs_diff(from_ms).max(cut.to_ms.abs_diff(wall_ms)) < TOGETHER_MS;
-            is_close && from_ms < cut.to_ms && !cut.apart.contains(&peer)
+            is_close && cut.to_ms.saturating_sub(from_ms) >= MIN_ABSENCE_MS && !cut.apart.contains(&peer)
         };
-        match self.ended.back_mut().filter(is_same) {
+        match self.ended.iter_mut().filter(is_same).min_by_key(|cut| cut.from_ms.abs_diff(from_ms)) {
             Some(cut) => {
                 (cut.from_ms, cut.to_ms) = (cut.from_ms.min(from_ms), wall_ms);
                 cut.apart.insert(peer);
@@ -69,6 +96,10 @@ impl Cuts {
 mod tests {
     use super::*;
 
+    fn ended(cuts: &Cuts) -> Vec<(u64, u64, usize)> {
+        cuts.ended().map(|cut| (cut.from_ms, cut.to_ms, cut.apart.len())).collect()
+    }
+
     #[test]
     fn peers_that_vanish_and_return_together_are_one_cut_and_a_later_absence_is_another() {
         let (mut cuts, [a, b]) = (Cuts::default(), [1, 2].map(|n| NodeId([n; 32])));
@@ -77,7 +108,51 @@ mod tests {
         assert!(cuts.found(b, 9000) && cuts.found(a, 9400));
         cuts.lost(a, 10_000);
         cuts.found(a, 15_000);
-        let found: Vec<_> = cuts.ended().map(|cut| (cut.from_ms, cut.to_ms, cut.apart.len())).collect();
-        assert_eq!(found, [(1000, 9400, 2), (10_000, 15_000, 1)]);
+        assert_eq!(ended(&cuts), [(1000, 9400, 2), (10_000, 15_000, 1)]);
+    }
+
+    #[test]
+    fn a_neighbour_that_the_other_side_had_declared_down_is_not_on_that_side() {
+        let (mut cuts, [far, neighbour]) = (Cuts::default(), [1, 2].map(|n| NodeId([n; 32])));
+        // A suspicion that was refuted is forgotten.
+        cuts.suspected(neighbour, 1000, 2000);
+        cuts.found(neighbour, 2100);
+        cuts.suspected(far, 1200, 2200);
+        cuts.lost(far, 3700);
+        cuts.lost(neighbour, 6000);
+        cuts.found(far, 6000);
+        cuts.found(neighbour, 6900);
+        assert_eq!(ended(&cuts), [(1000, 6000, 1)]);
+    }
+
+    #[test]
+    fn a_peer_that_vanishes_as_a_cut_ends_is_a_cut_of_its_own() {
+        let (mut cuts, [early, late, other]) = (Cuts::default(), [1, 2, 3].map(|n| NodeId([n; 32])));
+        [(early, 1000), (late, 1000), (other, 5900)].into_iter().for_each(|(peer, ms)| cuts.lost(peer, ms));
+        cuts.found(early, 6000);
+        cuts.found(other, 8000);
+        cuts.found(late, 8500);
+        assert_eq!(ended(&cuts), [(1000, 8500, 2), (5900, 8000, 1)]);
+    }
+
+    #[test]
+    fn a_suspect_whose_turn_had_not_come_was_on_the_other_side_too() {
+        let (mut cuts, peers) = (Cuts::default(), [1, 2].map(|n| NodeId([n; 32])));
+        cuts.suspected(peers[0], 1300, 2300);
+        cuts.suspected(peers[1], 1800, 2800);
+        cuts.lost(peers[0], 3800);
+        assert!(peers.into_iter().all(|peer| cuts.found(peer, 4000)));
+        assert_eq!(ended(&cuts), [(1000, 4000, 2)]);
+    }
+
+    #[test]
+    fn peers_of_a_large_cluster_that_were_last_heard_minutes_apart_are_one_cut() {
+        let (mut cuts, peers) = (Cuts::default(), [1, 2].map(|n| NodeId([n; 32])));
+        for (peer, silence_ms) in peers.into_iter().zip([1000, 200_000]) {
+            cuts.suspected(peer, silence_ms, 300_000);
+            cuts.lost(peer, 304_000);
+        }
+        assert!(peers.into_iter().all(|peer| cuts.found(peer, 400_000)));
+        assert_eq!(ended(&cuts), [(280_000, 400_000, 2)]);
     }
 }

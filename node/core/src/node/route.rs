@@ -248,7 +248,7 @@ impl Node {
                 self.surroundings.declared_down(now, peer);
                 self.out_of_reach(now, peer);
             }
-            membership::Output::Suspect(_) => {}
+            membership::Output::Suspect(peer) => self.note_suspect(now, peer),
             membership::Output::Dial(peer) => self.effects.push_back(Effect::Dial(peer)),
         }
     }

@@ -79,12 +79,17 @@ impl Node {
         }
     }
 
+    /// Notes since when a suspect is silent, in case it turns out to be cut off.
+    pub(super) fn note_suspect(&mut self, now: Now, peer: NodeId) {
+        let silence = self.peers.heard.get(&peer).map_or(Duration::ZERO, |at| now.mono.since(*at));
+        self.trash.cuts_mut().suspected(peer, u64::try_from(silence.as_millis()).unwrap_or(u64::MAX), now.wall_ms);
+    }
+
     /// Notes that the failure detector has lost a peer, or found it.
     pub(super) fn note_cut(&mut self, now: Now, peer: NodeId, is_alive: bool) {
         let cuts = self.trash.cuts_mut();
         if !is_alive {
-            let silence = self.peers.heard.get(&peer).map_or(Duration::ZERO, |at| now.mono.since(*at));
-            cuts.lost(peer, now.wall_ms.saturating_sub(u64::try_from(silence.as_millis()).unwrap_or(u64::MAX)));
+            cuts.lost(peer, now.wall_ms);
         } else if cuts.found(peer, now.wall_ms) {
             cuts.keep_members(self.store.members().active());
         } else {
