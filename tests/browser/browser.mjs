@@ -15,6 +15,8 @@ const FLAGS = ['--disable-gpu', '--disable-quic', '--disable-background-networki
 const HEIGHTS = { 1280: 800, 390: 844 };
 /** Widths and colour schemes. Steps run in the first. */
 const LOOKS = [[1280, 'light'], [390, 'dark'], [1280, 'dark'], [390, 'light']];
+/** How much of the page an error quotes. */
+const SHOWN_CHARS_LIMIT = 2000;
 let turn = 0;
 
 /** All looks in a long run. A short one has time for one on each page, and alternates between the first two. */
@@ -93,7 +95,16 @@ export class Visitor {
     return texts.reduce((found, hasText) => found.filter({ hasText }), this.page.locator(selector));
   }
 
-  sees = (selector, ...texts) => this.find(selector, ...texts).first().waitFor();
+  /** Waits for such an element. If none comes, the error has the texts of those that match the selector. */
+  async sees(selector, ...texts) {
+    try {
+      await this.find(selector, ...texts).first().waitFor();
+    } catch (error) {
+      const shown = await this.find(selector).allTextContents();
+      throw new Error(`${error.message}The page has: ${JSON.stringify(shown).slice(0, SHOWN_CHARS_LIMIT)}`);
+    }
+  }
+
   seesNo = (selector, ...texts) => this.find(selector, ...texts).first().waitFor({ state: 'detached' });
 
   /** Presses the button or link of this name, in `within` or else in the page's main part. */
