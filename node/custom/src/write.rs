@@ -242,10 +242,10 @@ impl Served {
     }
 
     fn read_body(&self, write: &Write<'_>, bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
-        match BodyType::of(write.content_type)? {
-            BodyType::Protobuf => Err(Status::unsupported_patch_type(&["application/json", "application/yaml"])),
-            BodyType::Json | BodyType::Yaml => body::read(write.content_type, bytes, write.validation),
+        if BodyType::of(write.content_type)? == BodyType::Protobuf && !self.is_definitions() {
+            return Err(Status::unsupported_patch_type(&["application/json", "application/yaml"]));
         }
+        body::read(write.content_type, bytes, write.validation)
     }
 
     fn takes_new(&self, name: &str) -> Result<(), Status> {

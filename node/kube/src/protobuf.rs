@@ -9,6 +9,8 @@ use crate::resource;
 use crate::schema::{Field, Support, Ty, TypeSchema, readiness, review, workload};
 use crate::time;
 
+mod definition;
+
 /// The magic prefix.
 pub const MAGIC: &[u8] = b"k8s\0";
 /// The deepest nesting of messages.
@@ -90,8 +92,20 @@ fn read(body: &[u8], with_status: bool) -> Result<Value, ProtobufError> {
             _ => {}
         }
     }
-    let schema = schema_of(&api_version, &kind)
-        .ok_or_else(|| ProtobufError::Kind { api_version: api_version.clone(), kind: kind.clone() })?;
+    let mut object = if (&*api_version, &*kind) == definition::TYPE {
+        definition::decode(raw)?
+    } else {
+        let schema = schema_of(&api_version, &kind)
+            .ok_or_else(|| ProtobufError::Kind { api_version: api_version.clone(), kind: kind.clone() })?;
+        built_in(schema, raw, with_status)?
+    };
+    object.insert("apiVersion".to_owned(), api_version.into());
+    object.insert("kind".to_owned(), kind.into());
+    Ok(Value::Object(object))
+}
+
+/// The fields of an object that the schema knows.
+fn built_in(schema: &'static TypeSchema, raw: &[u8], with_status: bool) -> Result<Map<String, Value>, ProtobufError> {
     let mut object = message(schema, raw, [0, 0], 0)?;
     if let Some(status) = readiness::for_status(schema).field("status").filter(|_| with_status) {
         for piece in Wire::new(raw) {
@@ -104,9 +118,7 @@ fn read(body: &[u8], with_status: bool) -> Result<Value, ProtobufError> {
             return Err(ProtobufError::Opaque(status.name.to_owned()));
         }
     }
-    object.insert("apiVersion".to_owned(), api_version.into());
-    object.insert("kind".to_owned(), kind.into());
-    Ok(Value::Object(object))
+    Ok(object)
 }
 
 /// The type of a kind that can be in a body.

@@ -1,6 +1,7 @@
 """CustomResourceDefinitions themselves, and how clients discover them."""
 
 import json
+import struct
 import time
 
 from _parts import (
@@ -37,6 +38,44 @@ from client import Client, Json
 
 def create_fills_in_defaults(k: Client) -> None:
     k.post(CRDS, definition(k), see="spec metadata.generation status.storedVersions")
+
+
+def _varint(number: int) -> bytes:
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + _varint(number >> 7)
+
+
+def _message(*fields: tuple[int, bytes | str | float]) -> bytes:
+    def encoded(tag: int, value: bytes | str | float) -> bytes:
+        if isinstance(value, float):
+            return _varint(tag << 3 | 1) + struct.pack("<d", value)
+        if isinstance(value, int):
+            return _varint(tag << 3) + _varint(value)
+        content = value.encode() if isinstance(value, str) else value
+        return _varint(tag << 3 | 2) + _varint(len(content)) + content
+
+    return b"".join(encoded(*field) for field in fields)
+
+
+def written_as_protobuf_like_go_clients_do(k: Client) -> None:
+    def body(kind: str, *fields: tuple[int, bytes]) -> bytes:
+        return b"k8s\0" + _message((1, _message((1, "apiextensions.k8s.io/v1"), (2, kind))), (2, _message(*fields)))
+
+    def crd(most: float, resource_version: str = "") -> bytes:
+        size = _message((4, ""), (5, "number"), (8, _message((1, "1"))), (9, most), (10, 0), (11, 0.0))
+        schema = _message((5, "object"), (29, _message((1, "size"), (2, size))))
+        v1 = _message((1, "v1"), (2, 1), (3, 1), (4, _message((1, schema))), (5, _message((1, b""))), (7, 0))
+        names = _message((1, "widgets"), (2, ""), (4, "Widget"), (5, ""))
+        return body("CustomResourceDefinition", (1, _message((1, f"widgets.{k.group}"), (6, resource_version))),
+                    (2, _message((1, k.group), (3, names), (4, "Namespaced"), (7, v1), (10, 0))),
+                    (3, _message((2, _message((1, ""), (2, ""), (4, ""), (5, ""))))))
+
+    protobuf = "application/vnd.kubernetes.protobuf"
+    how: Json = {"type": protobuf, "headers": {"Accept": "application/json"}, "see": "spec metadata.generation"}
+    k.post(CRDS, crd(5.0), **how)
+    k.until(lambda: conditions(k, crd_path(k)).get("Established") == "True", 120)
+    k.put(crd_path(k), crd(7.5, k.must.get(crd_path(k))["metadata"]["resourceVersion"]), **how)
+    k.delete(crd_path(k), body("DeleteOptions", (2, _message((1, "another")))), **how)
+    k.delete(crd_path(k), body("DeleteOptions"), **{**how, "see": "metadata.name"})
 
 
 def becomes_established(k: Client) -> None:

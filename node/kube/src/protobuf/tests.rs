@@ -141,10 +141,38 @@ fn damaged_bodies_and_unknown_kinds_are_rejected() {
     assert!(other.to_string().contains("Job of batch/v2"), "{other}");
 }
 
+/// A definition with one version, which has this schema.
+fn definition_with(schema: &[u8]) -> Result<Value, ProtobufError> {
+    let (api_version, kind) = definition::TYPE;
+    let read = decode(&body(api_version, kind, &bytes(2, &bytes(7, &bytes(4, &bytes(1, schema))))));
+    read.map(|mut definition| definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take())
+}
+
+/// Both files are kube-apiserver 1.34's responses to a GET of one definition.
+#[test]
+fn a_definition_is_read_as_kubernetes_writes_it_in_json() {
+    let mut expected: Value = serde_json::from_str(include_str!("../../tests/fixtures/definition.json")).unwrap();
+    let set_by_the_server = ["creationTimestamp", "generation"];
+    expected["metadata"].as_object_mut().unwrap().retain(|name, _| !set_by_the_server.contains(&name.as_str()));
+    assert_eq!(decode(include_bytes!("../../tests/fixtures/definition.bin")), Ok(expected));
+}
+
+#[test]
+fn a_definition_that_json_could_not_hold_is_refused() {
+    let nested = |levels| (0..levels).fold(Vec::new(), |inner, _| bytes(24, &bytes(1, &inner)));
+    assert!(definition_with(&nested(100)).is_ok());
+    assert_eq!(definition_with(&nested(1000)), Err(ProtobufError::Depth));
+    let maximum = |number: f64| definition_with(&[varint(9 << 3 | 1), number.to_le_bytes().to_vec()].concat());
+    assert_eq!(maximum(1e300), Ok(json!({"maximum": 1e300})));
+    assert_eq!(maximum(f64::NAN), Err(ProtobufError::Json("maximum".into())));
+    assert_eq!(definition_with(&bytes(8, &bytes(1, b"{"))), Err(ProtobufError::Json("default".into())));
+    assert_eq!(definition_with(&number(29, 1)), Err(ProtobufError::WireType("properties".into())));
+}
+
 proptest! {
     #[test]
     fn any_bytes_are_read_or_refused(raw in prop::collection::vec(any::<u8>(), 0..300), whole in prop::collection::vec(any::<u8>(), 0..100)) {
-        for (api_version, kind) in [("v1", "Pod"), ("apps/v1", "Deployment"), ("v1", "DeleteOptions"), ("apps/v1", "ControllerRevision")] {
+        for (api_version, kind) in [("v1", "Pod"), ("apps/v1", "Deployment"), ("v1", "DeleteOptions"), ("apps/v1", "ControllerRevision"), definition::TYPE] {
             let _ = decode(&body(api_version, kind, &raw));
         }
         let _ = decode(&[MAGIC, &whole].concat());
