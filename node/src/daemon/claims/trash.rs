@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use skein_api::backend::PeerStream;
 use skein_api::shell::now_ms;
 use skein_core::node::Node;
-use skein_crdt_state::ObjectKey;
+use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_gossip::Now;
 use skein_model::objects::volume_claim::trash::{self, Entry, MAX_DISK_PERCENT, MAX_ENTRIES, Retention, Stage};
 use skein_model::objects::volume_claim::{self, VOLUMES_FOLDER};
@@ -97,6 +97,11 @@ fn sweep(core: &CoreHandle, trash: &Trash, retention: Retention) -> io::Result<(
     outcomes.into_iter().collect()
 }
 
+/// The path of a claim's copy or folder, from the data directory.
+fn place_of(claim: &ObjectKey, is_copied: bool, cluster: &ClusterId) -> String {
+    if is_copied { format!("{COPIES_FOLDER}/{}", claim.uid(cluster)) } else { volume_claim::folder(claim, cluster) }
+}
+
 /// The data that is not in the trash yet, of deleted claims and of those in `asked`, with its path from the data directory.
 fn in_place(node: &Node, now: Now, folders: &BTreeSet<String>, asked: &[ObjectKey]) -> Vec<(Entry, String)> {
     let cluster = node.store().cluster();
@@ -109,18 +114,55 @@ fn in_place(node: &Node, now: Now, folders: &BTreeSet<String>, asked: &[ObjectKe
         Some((Entry::in_place(claim, deleted_ms, None), path))
     };
     let of_copy = |entry: Entry| {
-        let path = format!("{COPIES_FOLDER}/{}", entry.claim.uid(&cluster));
+        let path = place_of(&entry.claim, true, &cluster);
         (entry, path)
     };
     folders.iter().filter_map(of_folder).chain(node.copies_in_place(now, asked).into_iter().map(of_copy)).collect()
 }
 
-impl Daemon {
-    /// The trash of folders, and that of copies.
-    fn trashes(&self) -> [Trash; 2] {
-        [VOLUMES_FOLDER, COPIES_FOLDER].map(|parent| Trash::within(&self.claims.data_dir.join(parent)))
-    }
+/// The trash of folders, and that of copies.
+fn trashes(data_dir: &Path) -> [Trash; 2] {
+    [VOLUMES_FOLDER, COPIES_FOLDER].map(|parent| Trash::within(&data_dir.join(parent)))
+}
 
+/// What this node has of the claims in `asked`, or of all and with sizes if that is empty. `waiting` is from [`in_place`].
+///
+/// Data moves meanwhile: out of the trash to a new claim, and from there to the trash again. So the places are read in that order.
+fn list(
+    data_dir: &Path,
+    cluster: &ClusterId,
+    asked: &[ObjectKey],
+    mut waiting: Vec<(Entry, String)>,
+) -> io::Result<Vec<Entry>> {
+    for trash in trashes(data_dir).iter().filter(|_| !asked.is_empty()) {
+        let heirs = trash.entries()?.into_iter().filter_map(|(_, entry)| entry.of_heir(now_ms()));
+        for heir in heirs.filter(|heir| asked.contains(&heir.claim)) {
+            let path = place_of(&heir.claim, heir.copy.is_some(), cluster);
+            if data_dir.join(&path).try_exists()? {
+                waiting.push((heir, path));
+            }
+        }
+    }
+    let mut all: BTreeMap<ObjectKey, Entry> = BTreeMap::new();
+    for trash in trashes(data_dir) {
+        // The others are of a cluster that this machine was in before.
+        let own = trash.entries()?.into_iter().filter(|(id, entry)| entry.claim.uid(cluster).to_string() == *id);
+        for (id, mut entry) in own {
+            entry.bytes = entry.bytes.or_else(|| asked.is_empty().then(|| trash.size(&id)));
+            all.insert(entry.claim.clone(), entry);
+        }
+    }
+    for (mut entry, path) in waiting {
+        let path = data_dir.join(path);
+        if all.get(&entry.claim).is_none_or(|known| known.stage == Stage::Dropped && path.exists()) {
+            entry.bytes = asked.is_empty().then(|| size::of(&path));
+            all.insert(entry.claim.clone(), entry);
+        }
+    }
+    Ok(all.into_values().filter(|entry| asked.is_empty() || asked.contains(&entry.claim)).collect())
+}
+
+impl Daemon {
     /// The names of the claims' folders. Without a claim there is no such directory, and what cannot be listed stays.
     pub(in crate::daemon) fn folder_names(&self) -> BTreeSet<String> {
         let entries = std::fs::read_dir(self.claims.data_dir.join(VOLUMES_FOLDER)).into_iter().flatten().flatten();
@@ -151,12 +193,9 @@ impl Daemon {
         let mut settled = BTreeSet::new();
         let Ok(heirs) = self.ask(|node, _| node.heirs()).await else { return settled };
         for heir in heirs {
-            let [folders, copies] = self.trashes();
-            let (trash, path) = if heir.is_copied {
-                (copies, format!("{COPIES_FOLDER}/{}", heir.claim.uid(&self.cluster)))
-            } else {
-                (folders, volume_claim::folder(&heir.claim, &self.cluster))
-            };
+            let [folders, copies] = trashes(&self.claims.data_dir);
+            let trash = if heir.is_copied { copies } else { folders };
+            let path = place_of(&heir.claim, heir.is_copied, &self.cluster);
             let (target, id) = (self.claims.data_dir.join(path), heir.from.uid(&self.cluster).to_string());
             let (claim, is_copied) = (heir.claim.clone(), heir.is_copied);
             let taken = blocking(move || {
@@ -190,7 +229,7 @@ impl Daemon {
             // Data that a claim waits for must not be dropped.
             self.return_data(&mut warnings).await;
             let Ok(retention) = self.ask(|node, _| retention(node)).await else { return };
-            let (core, trashes) = (self.core.clone(), self.trashes());
+            let (core, trashes) = (self.core.clone(), trashes(&self.claims.data_dir));
             let swept = blocking(move || {
                 let [folders, copies] = trashes.map(|trash| sweep(&core, &trash, retention));
                 folders.and(copies)
@@ -213,7 +252,7 @@ impl Daemon {
             Request::Prepare(claims) => (claims, true),
         };
         let (folders, claims) = (self.folder_names(), asked.clone());
-        // Read before the trash, so that data which moves meanwhile is seen.
+        // Before the trash is read; see `list`.
         let found = self.ask(move |node, now| (in_place(node, now, &folders, &claims), retention(node)));
         let (waiting, retention) = found.await?;
         if prepares {
@@ -224,29 +263,43 @@ impl Daemon {
                 self.trash_folder(name).await?;
             }
         }
-        let (trashes, cluster, data_dir) = (self.trashes(), self.cluster, self.claims.data_dir.clone());
-        let listed = blocking(move || {
-            let mut all: BTreeMap<ObjectKey, Entry> = BTreeMap::new();
-            for trash in &trashes {
-                // The others are of a cluster that this machine was in before.
-                let own =
-                    trash.entries()?.into_iter().filter(|(id, entry)| entry.claim.uid(&cluster).to_string() == *id);
-                for (id, mut entry) in own {
-                    entry.bytes = entry.bytes.or_else(|| asked.is_empty().then(|| trash.size(&id)));
-                    all.insert(entry.claim.clone(), entry);
-                }
-            }
-            for (mut entry, path) in waiting {
-                let path = data_dir.join(path);
-                if all.get(&entry.claim).is_none_or(|known| known.stage == Stage::Dropped && path.exists()) {
-                    entry.bytes = asked.is_empty().then(|| size::of(&path));
-                    all.insert(entry.claim.clone(), entry);
-                }
-            }
-            let is_asked = |entry: &Entry| asked.is_empty() || asked.contains(&entry.claim);
-            Ok(all.into_values().filter(|entry| is_asked(entry) && !entry.is_expired(retention, now_ms())).collect())
-        });
-        let listed: io::Result<Vec<Entry>> = listed.await;
-        Ok(listed?)
+        let (cluster, data_dir) = (self.cluster, self.claims.data_dir.clone());
+        let mut listed = blocking(move || list(&data_dir, &cluster, &asked, waiting)).await?;
+        listed.retain(|entry| !entry.is_expired(retention, now_ms()));
+        Ok(listed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use skein_crdt_state::Kind;
+    use skein_model::copies::CopyState;
+    use skein_model::objects::volume_claim::trash::CopyFacts;
+
+    use super::*;
+
+    #[test]
+    fn data_that_has_just_come_back_is_listed_while_it_is_there() {
+        let cluster = ClusterId([7; 16]);
+        let shop = ObjectKey::root(&Kind::new("Namespace"), "shop", 1);
+        let [old, new] = [1, 2].map(|number| shop.child(&Kind::new("PersistentVolumeClaim"), "data", number));
+        let facts = |epoch| CopyFacts { state: CopyState::Complete, origin: 3, epoch, record: None };
+        for is_copied in [false, true] {
+            let data_dir = tempfile::tempdir().unwrap();
+            let [from, to] = [&old, &new].map(|claim| data_dir.path().join(place_of(claim, is_copied, &cluster)));
+            let (trash, id) = (&trashes(data_dir.path())[usize::from(is_copied)], old.uid(&cluster).to_string());
+            std::fs::create_dir_all(&from).unwrap();
+            trash.put(&id, &Entry::in_place(old.clone(), 5, is_copied.then(|| facts(4))), &from).unwrap();
+            trash.take(&id, &new, &to, |_| Ok(())).unwrap();
+            let of_new = || {
+                let listed = list(data_dir.path(), &cluster, std::slice::from_ref(&new), Vec::new()).unwrap();
+                listed.into_iter().map(|entry| (entry.stage, entry.copy)).collect::<Vec<_>>()
+            };
+            assert_eq!(of_new(), [(Stage::InPlace, is_copied.then(|| facts(0)))]);
+            std::fs::remove_dir(&to).unwrap();
+            assert_eq!(of_new(), []);
+        }
     }
 }

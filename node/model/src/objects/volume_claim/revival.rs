@@ -9,7 +9,8 @@
 //! 5. The record ends with the claim, so each entry keeps the one that its node knew. The newest counts, of the latest epoch that a copy
 //!    has seen: a promotion that was never served may never have been decided.
 //! 6. Only a whole node can have been promoted since, so each of them must show its entry. Any other copy needs the user's consent.
-//! 7. Data comes back once. The other nodes' copies of it are outdated from then on.
+//! 7. Data comes back once. The other nodes' copies of it are outdated from then on. So if its new claim is deleted before that copy was
+//!    served, it is the newest, although it has no record.
 //! 8. A claim whose PersistentVolume has outlived it is bound to that again.
 
 use std::collections::BTreeMap;
@@ -239,11 +240,6 @@ impl Former {
             return match entries_of(&source.from, entries).get(&source.node) {
                 Some(entry) if entry.stage == Stage::Kept => {
                     Ok(Some(Choice { source: source.clone(), awaited: Vec::new() }))
-                }
-                // A node lists a copy that has left its trash only when it next looks at its disk.
-                Some(entry) if self.copies.is_some() && entry.stage == Stage::Returned(self.key.clone()) => {
-                    let node = source.node;
-                    Ok(Some(Choice { source: Revived { from: self.key.clone(), node }, awaited: vec![node] }))
                 }
                 _ if entries.contains_key(&source.node) => Err(Obstacle::Gone),
                 _ => Err(Obstacle::Unreachable(vec![source.node])),

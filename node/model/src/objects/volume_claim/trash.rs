@@ -75,6 +75,14 @@ impl Entry {
         Entry { claim, deleted_ms, bytes: None, copy, stage: Stage::InPlace }
     }
 
+    /// The entry that its data has in the place of the claim that got it, until it is first used there.
+    #[must_use]
+    pub fn of_heir(&self, deleted_ms: u64) -> Option<Self> {
+        let Stage::Returned(heir) = &self.stage else { return None };
+        let unused = |copy: &CopyFacts| CopyFacts { state: CopyState::Complete, epoch: 0, record: None, ..*copy };
+        Some(Entry::in_place(heir.clone(), deleted_ms, self.copy.as_ref().map(unused)))
+    }
+
     /// Whether the node has the data.
     #[must_use]
     pub fn has_data(&self) -> bool {

@@ -131,7 +131,7 @@ fn a_copy_that_came_back_and_was_never_served_comes_back_again() {
         second.choose(&Entries::from([(A, returned.iter().cloned().chain(own).collect())]), None, false)
     };
     let choice = |awaited| Ok(Some(Choice { source: Revived { from: key(2), node: A }, awaited }));
-    assert_eq!(choose(None), choice(vec![A]), "its node has not listed it yet");
+    assert_eq!(choose(None), Err(Obstacle::Gone));
     assert_eq!(choose(Some((Stage::InPlace, 0))), choice(vec![A]));
     assert_eq!(choose(Some((Stage::Kept, 0))), choice(vec![]));
     assert_eq!(choose(Some((Stage::Kept, 1))), Err(Obstacle::Stale { best: A, silent: vec![] }));
