@@ -137,7 +137,6 @@ impl Audit {
 /// Writes entries until all senders are gone.
 fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metrics: &Metrics) {
     let mut number = 0;
-    let mut fails = false;
     loop {
         let entry = match entries.try_recv() {
             Ok(entry) => entry,
@@ -161,11 +160,8 @@ fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metri
         if let Err(error) = &written {
             metrics.audit_dropped.increment();
             dropped.fetch_add(missing + 1, Ordering::Relaxed);
-            if !fails {
-                tracing::error!(%error, "the audit log cannot be written; requests continue without it");
-            }
+            log.report(error);
         }
-        fails = written.is_err();
     }
 }
 
@@ -175,13 +171,15 @@ struct Log {
     file: BufWriter<File>,
     bytes: u64,
     limit: u64,
+    /// Whether a write has failed since the last flush that succeeded.
+    fails: bool,
 }
 
 impl Log {
     fn open(path: PathBuf, limit: u64) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
         let bytes = file.metadata()?.len();
-        Ok(Log { path, file: BufWriter::new(file), bytes, limit })
+        Ok(Log { path, file: BufWriter::new(file), bytes, limit, fails: false })
     }
 
     fn line(&mut self, value: &Value) -> io::Result<()> {
@@ -210,8 +208,16 @@ impl Log {
     }
 
     fn flush(&mut self) {
-        if let Err(error) = self.file.flush() {
-            tracing::error!(%error, "the audit log cannot be written");
+        match self.file.flush() {
+            Ok(()) => self.fails = false,
+            Err(error) => self.report(&error),
+        }
+    }
+
+    /// Once for each outage: a full disk fails every request's entry.
+    fn report(&mut self, error: &io::Error) {
+        if !std::mem::replace(&mut self.fails, true) {
+            tracing::error!(%error, "the audit log cannot be written; requests continue without it");
         }
     }
 }
