@@ -15,7 +15,7 @@ use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
 use super::Step;
 use crate::scheduler::quotas::{Quotas, claim_refusal};
 use crate::scheduler::{Ask, Room};
-use crate::view::{NodeView, PodView, SlotView, View, VolumeClaimView, WorkloadView, uses_resources};
+use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView};
 
 mod binding;
 mod copies;
@@ -81,10 +81,8 @@ pub(super) struct Volumes<'v> {
     used: BTreeSet<NameKey>,
     /// Where this plan places the pods of replicated claims.
     placed: BTreeMap<NameKey, NodeId>,
-    /// The pods that name each claim; computed lazily for replicated and unbound claims.
+    /// The pods that name each claim; computed when first needed.
     named_by: OnceCell<users::Users<'v>>,
-    /// The slots and ownerless pods that use each claim; computed lazily for single-pod claims.
-    users: OnceCell<BTreeMap<NameKey, Vec<&'v ObjectKey>>>,
 }
 
 /// Where the pod in a slot of a workload can run. `workload`: of a pod that nothing owns the pod itself.
@@ -114,7 +112,6 @@ impl<'v> Volumes<'v> {
             used: BTreeSet::new(),
             placed: BTreeMap::new(),
             named_by: OnceCell::new(),
-            users: OnceCell::new(),
         }
     }
 
@@ -262,24 +259,7 @@ impl<'v> Volumes<'v> {
 
     /// Whether the pod of another slot uses a claim.
     fn is_in_use(&self, claim: &NameKey, slot: Option<&ObjectKey>) -> bool {
-        let mut users = self.users.get_or_init(|| self.find_users()).get(claim).into_iter().flatten();
-        self.used.contains(claim) || users.any(|user| Some(*user) != slot)
-    }
-
-    fn find_users(&self) -> BTreeMap<NameKey, Vec<&'v ObjectKey>> {
-        let view = self.view;
-        let mut users: BTreeMap<NameKey, Vec<&'v ObjectKey>> = BTreeMap::new();
-        let uses_resources = |pod: &PodView| uses_resources(pod) && !view.is_gone(&pod.node);
-        for (slot, claims) in view.workloads.iter().flat_map(|workload| self.claims_of(workload)) {
-            if slot.pod.as_ref().is_some_and(uses_resources) {
-                claims.into_iter().for_each(|claim| users.entry(claim).or_default().push(&slot.key));
-            }
-        }
-        for solo in view.pods.iter().filter(|solo| solo.pod.as_ref().is_some_and(uses_resources)) {
-            let claims = self.claimed(&solo.key, solo.key.name(), &solo.needs);
-            claims.into_iter().for_each(|claim| users.entry(claim).or_default().push(&solo.key));
-        }
-        users
+        self.used.contains(claim) || self.users_of(claim).iter().any(|user| user.is_active && Some(user.slot) != slot)
     }
 
     /// The slots of a workload that claim something, each with its claims.

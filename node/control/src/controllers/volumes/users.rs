@@ -17,6 +17,8 @@ pub(super) struct User<'v> {
     pub(super) slot: &'v ObjectKey,
     /// Where it runs or is about to, unless that node is lost.
     pub(super) node: Option<NodeId>,
+    /// Whether it may be running, on a lost node too.
+    pub(super) is_active: bool,
     pub(super) needs: &'v PodNeeds,
     /// All its claims.
     pub(super) claims: Vec<NameKey>,
@@ -35,12 +37,15 @@ impl<'v> Volumes<'v> {
         let mut users = Users::new();
         let mut add = |workload: &'v ObjectKey, slot: &'v ObjectKey, needs: &'v PodNeeds, pod: Option<&PodView>| {
             let claims = self.claimed(workload, slot.name(), needs);
-            let node = pod.filter(|pod| uses_resources(pod) && !view.is_lost(&pod.node)).map(|pod| pod.node);
+            let placed = pod.filter(|pod| uses_resources(pod)).map(|pod| pod.node);
+            let node = placed.filter(|node| !view.is_lost(node));
+            let is_active = placed.is_some_and(|node| !view.is_gone(&node));
             for name in &claims {
                 users.entry(name.clone()).or_default().push(User {
                     workload,
                     slot,
                     node,
+                    is_active,
                     needs,
                     claims: claims.clone(),
                 });
