@@ -162,7 +162,8 @@ impl View {
             let line = format!("{kind} {namespace}/{name}: {}", text(&event["message"]));
             self.allows("list", &own, namespace).then_some((time_ms, line))
         };
-        Ok(events.iter().filter(|it| it.value["reason"] == "RanTwice").filter_map(|it| line(&it.value)).collect())
+        let events = events.iter().filter(|it| matches!(text(&it.value["reason"]), "RanTwice" | "Duplicated"));
+        Ok(events.filter_map(|it| line(&it.value)).collect())
     }
 
     fn blame(self) -> Result<serde_json::Value, Status> {

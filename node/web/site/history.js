@@ -75,10 +75,10 @@ function mergeCard(item, items) {
     return h('li', {}, text, ` ${stands ? 'is in force' : 'is not in force'}, by ${user} on ${machine}`);
   };
   const conflict = one => [h('code', {}, one.path), ` of ${named(one)}`, h('ul.values', {}, one.values.map(value))];
-  const isClean = !conflicts.length && !lostEdits.length && !ranTwice.length;
+  const isClean = !conflicts.length && !lostEdits.length;
   const card = [
     h('h2', {}, `The cluster was split from ${moment(fromMs)} to ${moment(toMs)}`),
-    isClean && h('p.soft', {}, 'Nothing conflicted, and nothing ran twice.'),
+    isClean && h('p.soft', {}, 'Nothing conflicted.'),
     part('Sides', sides, side),
     part('Set on both sides', conflicts, conflict),
     part('Edits that met a deletion', lostEdits, one => `${named(one)}, by ${one.user} on ${one.machine}`),

@@ -1,9 +1,14 @@
 //! This node's status, events and Node object.
 
+use std::collections::BTreeSet;
+
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_gossip::{NodeId, Now};
+use skein_model::objects::POD_KIND;
 use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
-use skein_model::status::{ARCHITECTURES, CHECKUP, Event, IMAGES, MAX_EVENTS, NodeStatus, STORAGE};
+use skein_model::slot;
+use skein_model::status::{ARCHITECTURES, Bid, CHECKUP, Event, IMAGES, MAX_EVENTS, NodeStatus, STORAGE};
+use skein_values::time::human_duration;
 
 use super::Node;
 use super::start::has_api;
@@ -98,6 +103,34 @@ impl Node {
             last_ms: now.wall_ms,
             count: 1,
         });
+    }
+
+    /// Reports the pods of those `bids` that are new: each has run on although it was replaced as lost.
+    pub(super) fn report_duplicates(&mut self, now: Now, bids: &BTreeSet<Bid>) {
+        let new = bids.difference(&self.status.bids);
+        let events: Vec<Event> = new.filter_map(|bid| self.duplicate_event(now, bid)).collect();
+        events.into_iter().for_each(|event| self.event(event));
+    }
+
+    fn duplicate_event(&self, now: Now, bid: &Bid) -> Option<Event> {
+        let (cluster, values) = (self.store.cluster(), slot::values(self.store.object(&bid.slot)?));
+        let replacement = values.iter().find(|value| value.write == bid.against && !value.placement.moves)?;
+        let there = &self.store.members().get(&replacement.placement.node?)?.name;
+        let here = &self.store.members().get(&self.me)?.name;
+        let duration = human_duration(now.wall_ms.saturating_sub(replacement.stamp.millis()));
+        Some(Event {
+            kind: POD_KIND.into(),
+            namespace: bid.slot.namespace().unwrap_or_default().to_owned(),
+            name: slot::pod_name(&cluster, &bid.slot, &bid.kept),
+            uid: slot::pod_uid(&cluster, &bid.slot, &bid.kept),
+            warning: false,
+            reason: "Duplicated".into(),
+            message: format!("it ran on {here} for {duration} after it was taken for lost and replaced on {there}"),
+            source: "agent".into(),
+            first_ms: now.wall_ms,
+            last_ms: now.wall_ms,
+            count: 1,
+        })
     }
 
     /// Another node's status changed; its bids affect slots.

@@ -331,6 +331,7 @@ impl Node {
             agent::Output::LeaseRequest(request) => self.request_leases(now, request),
             agent::Output::Fences(fences) => self.effects.push_back(Effect::Fences(fences)),
             agent::Output::Bids(bids) => {
+                self.report_duplicates(now, &bids);
                 self.status.bids = bids;
                 self.publish_status(now);
             }
