@@ -1,9 +1,13 @@
 //! Concurrent creations, and an absent host's pods, after a partition heals.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeSet;
+
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_model::request::WriteOp;
+use skein_model::status::Events;
 use skein_netsim::Knobs;
+use skein_netsim::script::Script;
 use skein_netsim::workload::{current, deployment, manifest, write};
 use skein_netsim::world::World;
 
@@ -198,4 +202,44 @@ fn a_host_that_returns_alone_starts_its_own_pods() {
     world.boot(0);
     pass(&mut world, 20);
     assert!(running(&world) >= before, "{} run, {before} did", running(&world));
+}
+
+#[test]
+fn a_pod_that_ran_on_after_it_was_replaced_is_reported_once_with_the_time() {
+    let mut script = Script::new(3);
+    let web = script.deploy(0, "web", 3, 1, "full");
+    assert_eq!(script.runs(&web, 3), [0, 1, 2]);
+    script.pass(3_000);
+    script.cut(&[0, 1], &[2]);
+    script.pass(40_000);
+    script.settles();
+    for host in 0..3 {
+        let store = script.node(host).store();
+        let events: Events = postcard::from_bytes(&store.report(&store.me(), "events").unwrap().body).unwrap();
+        let found: Vec<_> = events.ring.iter().filter(|event| event.reason == "Duplicated").collect();
+        let [event] = found[..] else { panic!("h{host}: {found:?}") };
+        assert_eq!((&*event.kind, event.count), ("Pod", 1));
+        let seconds =
+            event.message.strip_prefix(&format!("it ran on h{host} for ")).unwrap().split_once('s').unwrap().0;
+        assert!((30..45).contains(&seconds.parse().unwrap()), "{}", event.message);
+    }
+}
+
+/// The two hosts behind the cut are lost one after the other, so a pod of the first may be placed on the second.
+#[test]
+fn the_pods_that_ran_through_a_partition_are_the_ones_that_stay() {
+    let pods = |script: &Script| -> BTreeSet<String> {
+        script.world.hosts.iter().flat_map(|host| host.engine.running()).map(|info| info.pod.clone()).collect()
+    };
+    for seed in 0..10 {
+        let mut script = Script::with(5, |knobs| knobs.seed = seed);
+        let web = script.deploy(0, "web", 10, 1, "alive");
+        script.runs(&web, 10);
+        script.pass(3_000);
+        let before = pods(&script);
+        script.cut(&[0, 1, 2], &[3, 4]);
+        script.pass(15_000);
+        script.settles();
+        assert_eq!(pods(&script), before, "seed {seed}");
+    }
 }

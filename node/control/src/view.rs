@@ -295,6 +295,8 @@ pub struct PodView {
     pub status: Option<Arc<PodStatus>>,
     /// When this node first saw the value.
     pub first_seen: Instant,
+    /// Whether this node saw it take another pod's place, by a bid or by another leader's write.
+    pub came_from_elsewhere: bool,
     /// Since when this node has seen it ready.
     pub ready_since: Option<Instant>,
 }

@@ -14,7 +14,7 @@ use skein_model::objects::data::note;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::taint::{Effect, NOT_READY, Taint, Tolerance, UNREACHABLE, tolerance};
-use skein_model::slot::Displaced;
+use skein_model::slot::{Displaced, Value};
 use skein_model::status::{ContainerPhase, ContainerStatus, Phase};
 
 use super::Step;
@@ -57,7 +57,7 @@ pub(super) fn condition(view: &View, slot: &SlotView, needs: &PodNeeds) -> Condi
     let Some(node) = view.nodes.get(&pod.node) else { return Condition::Held };
     if node.lost {
         // The bid of a node that is reachable only through others proves that its pod is ready. Taking the slot again would loop forever.
-        return if node.alive && pod.by_bid { Condition::Held } else { lost(view, node, needs) };
+        return if node.alive && pod.by_bid { Condition::Held } else { lost(view, node, pod, needs) };
     }
     if pod.has_ended() {
         return match slot.not_before {
@@ -103,14 +103,17 @@ fn leaves_early(view: &View, workload: &ObjectKey, set: &PodSetView, slot: &Slot
         && view.workload(workload).is_some_and(|workload| workload.spec.may_surge())
 }
 
-fn lost(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
+fn lost(view: &View, node: &NodeView, pod: &PodView, needs: &PodNeeds) -> Condition {
     // Deleting an unreachable node's object declares that it will not return.
     if node.given_up && !node.alive {
         return Condition::Gone;
     }
     let with_site = node.place.silent_since.filter(|_| !injected::is(Bug::SiteNotWaitedFor));
     let usual = with_site.map_or(LOST_AFTER, |since| since.since(node.last_contact) + SITE_LOST_AFTER);
-    when(view, due(node.last_contact, grace(needs, UNREACHABLE, usual)), Condition::Lost)
+    let at = due(node.last_contact, grace(needs, UNREACHABLE, usual));
+    // When a partition heals, the other side's placements and bids arrive before all of its nodes are reached again.
+    let earliest = pod.came_from_elsewhere.then(|| pod.first_seen + LOST_AFTER);
+    when(view, at.map(|at| earliest.map_or(at, |earliest| at.max(earliest))), Condition::Lost)
 }
 
 pub(super) fn evicted_by_taint(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
@@ -270,6 +273,19 @@ fn pod_is_here(view: &View, slot: &SlotView) -> bool {
     slot.pod.as_ref().is_some_and(|pod| !view.is_lost(&pod.node) && !pod.has_ended())
 }
 
+/// The pod that may bid for a slot whose `pod` is replaced as lost.
+///
+/// The nodes behind a cut are lost one after another, so a replacement may be placed on one that is cut off already. That never hears of
+/// it. The pod that it was to replace then stays named, or it would be stopped when the cut heals.
+fn may_still_run(view: &View, slot: &SlotView, pod: &PodView) -> Displaced {
+    let came_too_late = |value: &Value| {
+        let age = Duration::from_millis(view.now.wall_ms.saturating_sub(value.stamp.millis()));
+        view.nodes.get(&pod.node).is_some_and(|node| node.lost && age < view.now.mono.since(node.last_contact))
+    };
+    let unheard = slot.sole.filter(|sole| sole.write == pod.write && pod.status.is_none() && came_too_late(sole));
+    unheard.and_then(|sole| sole.placement.displaces).unwrap_or(Displaced { node: pod.node, write: pod.write })
+}
+
 /// Requests a pod for a slot. `displaced`: its node was lost and may bid for it.
 pub(super) fn fill<'v>(
     builder: &mut PlanBuilder<'v>,
@@ -282,7 +298,7 @@ pub(super) fn fill<'v>(
     let pod: Option<&PodView> = slot.pod.as_ref();
     let node: Option<NodeId> = pod.map(|pod| pod.node);
     builder.leaves(slot, set, workload);
-    let displaces = pod.filter(|_| displaced).map(|pod| Displaced { node: pod.node, write: pod.write });
+    let displaces = pod.filter(|_| displaced).map(|pod| may_still_run(builder.view, slot, pod));
     builder.pending_pods.push(PendingPod {
         target: Target::There(slot.key.clone()),
         needs: &set.spec.template.needs,

@@ -104,6 +104,7 @@ pub(super) struct CachedObject {
 pub(super) struct CachedPod {
     pub(super) write: WriteId,
     pub(super) first_seen: Instant,
+    pub(super) came_from_elsewhere: bool,
     pub(super) uid: Arc<str>,
     pub(super) section: Arc<str>,
     status: Option<(Sequence, Arc<PodStatus>)>,
@@ -259,9 +260,9 @@ impl CachedObject {
 
 impl CachedPod {
     /// An entry for a newly seen pod.
-    pub(super) fn new(write: WriteId, now: Instant, uid: String) -> Self {
+    pub(super) fn new(write: WriteId, now: Instant, came_from_elsewhere: bool, uid: String) -> Self {
         let section = format!("pod/{uid}").into();
-        CachedPod { write, first_seen: now, uid: uid.into(), section, status: None, ready: None }
+        CachedPod { write, first_seen: now, came_from_elsewhere, uid: uid.into(), section, status: None, ready: None }
     }
 
     /// Its reported status.

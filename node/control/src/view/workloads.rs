@@ -232,11 +232,15 @@ impl WorkloadRefresh<'_> {
     fn pod(&mut self, slot: &ObjectKey, values: &[Value]) -> Option<PodView> {
         let memory = self.after.get_mut(slot)?;
         let won = slot::winner(values, self.bids.on(slot))?;
+        let mut came_from_elsewhere = false;
         if let Some(old) = memory.pod.take_if(|pod| pod.write != won.write) {
             self.pods_gone.push(old.section);
+            let author = self.store.object(slot).and_then(|it| Some(it.changes().get(&won.write)?.envelope.author()));
+            came_from_elsewhere = won.by_bid || author != Some(self.store.me());
         }
         let pod = memory.pod.get_or_insert_with(|| {
-            let pod = CachedPod::new(won.write, self.now.mono, slot::pod_uid(&self.store.cluster(), slot, &won.write));
+            let uid = slot::pod_uid(&self.store.cluster(), slot, &won.write);
+            let pod = CachedPod::new(won.write, self.now.mono, came_from_elsewhere, uid);
             self.pods_seen.push(pod.section.clone());
             pod
         });
@@ -248,6 +252,7 @@ impl WorkloadRefresh<'_> {
             by_bid: won.by_bid,
             status,
             first_seen: pod.first_seen,
+            came_from_elsewhere: pod.came_from_elsewhere,
             ready_since: pod.ready_since(self.now.mono),
         })
     }

@@ -91,6 +91,7 @@ pub(super) fn pod_view(n: usize, node: NodeId, ended: bool) -> PodView {
         write: WriteId([u8::try_from(n).unwrap(); 32]),
         uid: n.to_string().into(),
         by_bid: false,
+        came_from_elsewhere: false,
         status: ended.then(|| Arc::new(status)),
         first_seen: Instant::ZERO,
         ready_since: None,
