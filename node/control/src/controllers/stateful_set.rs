@@ -147,10 +147,20 @@ impl<'v> StatefulSet<'v> {
                 if injected::is(Bug::LastPodFirst) { wanted.start + wanted.end - 1 - ordinal } else { ordinal };
             all_serve &= self.serves_or_starts(builder, ordinal);
             if !all_serve && self.spec.is_ordered {
+                self.vacate_after(builder, ordinal);
                 return false;
             }
         }
         all_serve
+    }
+
+    /// Ends the later pods whose node has left. Their successors wait for their turn, but they themselves will never run again.
+    fn vacate_after(&self, builder: &mut PlanBuilder<'v>, ordinal: u32) {
+        for (_, (_, slot)) in self.places.range(ordinal + 1..) {
+            if slot.pod.as_ref().is_some_and(|pod| builder.view.left.contains_key(&pod.node)) {
+                builder.empty(slot);
+            }
+        }
     }
 
     /// Whether an ordinal's pod is ready. If not, plans any step towards that.

@@ -184,3 +184,19 @@ fn scaling_down_halts_at_an_unready_pod_above_another() {
     world.live(|_| true);
     assert!(world.names().is_empty());
 }
+
+#[test]
+fn a_pod_on_a_removed_node_ends_although_its_successor_waits_for_its_turn() {
+    let (mut world, _) = running(json!({}));
+    let pods = world.pods();
+    let (_, last) = pods.iter().find(|(slot, pod)| slot.name() != "0" && pod.node != world.store.me()).unwrap();
+    world.report_pod(&pods[0].0, &pods[0].1, Phase::Running, false);
+    world.here.remove(&last.node);
+    let removed = world.store.remove(world.now, last.node);
+    world.log.extend(removed);
+    world.settle();
+    assert_eq!(world.names().len(), 2);
+    assert!(world.pods().iter().all(|(_, pod)| pod.node != last.node));
+    world.live(|_| true);
+    assert_eq!(world.names(), ["db-0", "db-1", "db-2"]);
+}
