@@ -78,6 +78,8 @@ pub struct Host {
     pub gone_for_good: bool,
     /// Whether the machine stands still.
     pub paused: bool,
+    /// When one of its links that was cut was last mended, in virtual microseconds.
+    pub mended_us: u64,
     /// The keys in its data directory. They outlive its daemon's starts, and a disk that is corrupted.
     pub keyring: Keyring,
     /// The keys that came with its last admission.
@@ -120,6 +122,7 @@ impl Host {
             lost: BTreeSet::new(),
             gone_for_good: false,
             paused: false,
+            mended_us: 0,
             keyring: founding_keyring(),
             offered: None,
             backlog: VecDeque::new(),

@@ -92,7 +92,9 @@ fn excuse(world: &World, component: &Component) -> Option<Excuse> {
 /// Whether a component of members with working disks has lost at most one host after a quiet period, on a network that loses no frames.
 fn is_failover(world: &World, components: &Components, component: &Component, since_us: u64) -> bool {
     let is_sound = |(host, (_, standing)): (&usize, &(u64, Standing))| {
-        *standing == Standing::Member && !world.hosts[*host].disk.refuses()
+        // A link that was mended and cut again between two looks leaves no trace in the components.
+        let host = &world.hosts[*host];
+        *standing == Standing::Member && !host.disk.refuses() && host.mended_us + DETECTION_US <= since_us
     };
     let was_quiet = |before: &Component| {
         let is_within = component.hosts.iter().all(|(host, state)| before.hosts.get(host) == Some(state));

@@ -122,6 +122,9 @@ impl World {
         if self.absent.is_some_and(|host| host == from || host == to) {
             return;
         }
+        if self.links.cuts().contains(&(from, to)) {
+            [from, to].into_iter().for_each(|host| self.hosts[host].mended_us = self.now_us);
+        }
         self.links.mend(from, to);
         self.resend_circuits();
         if let Some(generation) = self.links.connection(from, to).filter(|_| self.links.is_stalled(from, to)) {
