@@ -209,7 +209,7 @@ const INJECTED: [Injected; 45] = [
     Injected { bug: Bug::FlushBeforeRemoval, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 0 },
     Injected { bug: Bug::WholeBeforeComplete, knobs: &VOLUMES, checks: &["volume_entries"], seed: 0 },
     Injected { bug: Bug::UnknownRemovalIsMade, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 2 },
-    Injected { bug: Bug::UnknownEntryIsNotMade, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 6 },
+    Injected { bug: Bug::UnknownEntryIsNotMade, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 47 },
     Injected {
         bug: Bug::StaleCopyGoesOn,
         knobs: &VOLUMES,
@@ -220,7 +220,7 @@ const INJECTED: [Injected; 45] = [
         bug: Bug::LoserStopsAtOnce,
         knobs: &["partition_every_ms=3000", "busy_ms=25000"],
         checks: &["served"],
-        seed: 1,
+        seed: 0,
     },
     Injected {
         bug: Bug::SiteNotWaitedFor,
