@@ -11,7 +11,7 @@ use skein_model::runtime::{ContainerInfo, ContainerRef};
 use skein_model::slot::{self, SLOT_KIND};
 
 use super::leaderless::DETECTION_US;
-use super::replicas::is_of_job;
+use super::replicas::{bids_on, is_of_job};
 use crate::counts::Excuse;
 use crate::host::{Host, Standing};
 use crate::oracle::Answer;
@@ -48,6 +48,8 @@ struct Pod {
 pub(crate) struct Served {
     /// The pods that were started and not asked to stop, by host and container.
     pods: BTreeMap<(usize, ContainerRef), Pod>,
+    /// The start of the daemon that last asked to stop each container.
+    stopped_by: BTreeMap<(usize, ContainerRef), u64>,
     /// When each host's engine was last seen not to answer.
     silent_us: BTreeMap<usize, u64>,
     /// When each slot was last seen to have lost a pod on each host to a fault, or to a stop that was excused.
@@ -76,6 +78,7 @@ impl Served {
     /// A request to stop the last pod of a slot.
     pub(crate) fn stops(&mut self, world: &World, host: usize, id: &ContainerRef) -> Option<String> {
         self.note_failures(world);
+        self.stopped_by.insert((host, id.clone()), world.hosts[host].start);
         let pod = self.pods.remove(&(host, id.clone()))?;
         let slot: ObjectKey = pod.slot.parse().ok()?;
         let is_over = |node: &Node| node.store().is_over(&slot);
@@ -83,7 +86,7 @@ impl Served {
         if is_of_job(&slot) || world.hosts.iter().filter_map(|host| host.node.as_ref()).any(is_over) {
             return None;
         }
-        let is_last = self.pods.values().all(|other| other.slot != pod.slot);
+        let is_last = self.pods.values().all(|other| other.slot != pod.slot) && !self.has_survivor(world, &slot);
         let has_failed = self.may_count_on_failed(world, host, &pod);
         let is_fenced = world.hosts[host].fences.iter().any(|(_, fence)| fence.uid == id.uid);
         let is_renumbered = address(&world.hosts[host], &id.uid).is_some_and(|now| Some(now) != pod.address);
@@ -96,6 +99,20 @@ impl Served {
         }
         let excuse = excuse.or(has_failed.then_some(Excuse::PodFailed)).filter(|_| is_last);
         (world.counter.judges("served", excuse) && is_last).then(|| format!("h{host} stops the last pod of {slot}"))
+    }
+
+    /// Whether a pod of the slot runs on because its stop failed, and the next daemon of its host has bid for it.
+    fn has_survivor(&self, world: &World, slot: &ObjectKey) -> bool {
+        self.stopped_by.iter().any(|((host, id), start)| {
+            let host = &world.hosts[*host];
+            let Some(node) = host.node.as_ref().filter(|_| host.start != *start) else { return false };
+            let is_bid_for = |info: &ContainerInfo| {
+                bids_on(node.store(), slot)
+                    .iter()
+                    .any(|(by, bid)| *by == node.me() && bid.kept.to_string() == info.write)
+            };
+            host.engine.running().any(|info| info.id == *id && is_bid_for(info))
+        })
     }
 
     /// Whether a host may still take a failed pod of the slot for ready: it failed lately, or its host is only now in reach again.
@@ -135,6 +152,7 @@ impl Served {
     fn note_failures(&mut self, world: &World) {
         let silent = world.hosts.iter().filter(|host| !host.engine.capacity().ready);
         self.silent_us.extend(silent.map(|host| (host.number, world.now_us)));
+        self.stopped_by.retain(|(host, id), _| world.hosts[*host].engine.running().any(|info| info.id == *id));
         self.pods.retain(|(host, id), pod| {
             let runs = world.hosts[*host].engine.running().any(|info| info.id == *id);
             if !runs {
