@@ -18,6 +18,7 @@ mod groups;
 pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod look;
+pub(crate) mod migrate;
 pub(crate) mod notify;
 #[cfg(test)]
 mod reference;
@@ -172,9 +173,11 @@ pub(crate) enum Verb {
 /// The verbs of `volume`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum VolumeVerb {
-    /// List the claims and retained volumes, with the machines that have their data
+    /// List the claims and retained volumes, with their use, machines and last backup
     #[command(visible_alias = "list")]
     Ls(look::ListFlags),
+    /// Move the data of a claim to another class, such as from `local` to `copies`
+    Convert(ConvertFlags),
     /// Read all copies of a replicated volume, and repair the blocks that fail their checksums
     Check {
         /// The claim
@@ -202,6 +205,28 @@ pub(crate) enum VolumeVerb {
         #[command(flatten)]
         source: look::Source,
     },
+}
+
+/// Flags of `volume convert`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConvertFlags {
+    /// The claim
+    #[arg(value_name = "NAMESPACE/CLAIM")]
+    pub(crate) claim: String,
+    /// The class that it gets, such as copies or local
+    #[arg(long, value_name = "CLASS")]
+    pub(crate) to: String,
+    /// The size that it gets, such as 20Gi [default: its present one]
+    #[arg(long)]
+    pub(crate) size: Option<String>,
+    /// Do not ask
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+    /// Only check, and show what it would do
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) source: look::Source,
 }
 
 /// Flags of `remove`.

@@ -145,6 +145,11 @@ impl Client {
         Client { target: Target::Socket(data_dir.join(SOCKET_FILE)), limit: ANSWER_LIMIT, stand_in: Arc::default() }
     }
 
+    /// The data directory of its daemon, if that is this machine's.
+    pub(crate) fn data_dir(&self) -> Option<&Path> {
+        if let Target::Socket(socket) = &self.target { socket.parent() } else { None }
+    }
+
     /// The daemon that a kubeconfig names.
     pub(crate) fn over(remote: Remote) -> Self {
         Client { target: Target::Remote(remote), limit: ANSWER_LIMIT, stand_in: Arc::default() }

@@ -115,6 +115,9 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Backup(flags) => run_single_threaded(Box::pin(backup::run(client()?, flags))),
         Verb::Restore(flags) => run_daemon(restore::run(flags, settings::data_dir(data_dir)?)),
         Verb::Volume(VolumeVerb::Ls(flags)) => run_single_threaded(volume::list(of(&flags.source)?, flags)),
+        Verb::Volume(VolumeVerb::Convert(flags)) => {
+            run_single_threaded(volume::convert::run(of(&flags.source)?, flags))
+        }
         Verb::Volume(VolumeVerb::Check { claim, source }) => run_single_threaded(volume::check(of(&source)?, claim)),
         Verb::Volume(VolumeVerb::Salvage { claim, yes, source }) => {
             run_single_threaded(volume::salvage(of(&source)?, claim, yes))

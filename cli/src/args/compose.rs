@@ -43,6 +43,8 @@ pub(crate) enum ComposeVerb {
     Up(UpFlags),
     /// Remove the services, dependents first; volumes stay
     Down(DownFlags),
+    /// Move the project's folders, files and volumes to replicated volumes, so that it outlives its machine
+    Migrate(super::migrate::MigrateFlags),
     /// Create or update the services without starting them
     Create(Creating),
     /// Remove services that are stopped or have ended; volumes stay

@@ -84,6 +84,9 @@ pub(crate) struct UndoFlags {
     /// Take a copy of a volume that may lack the last writes
     #[arg(long)]
     pub(crate) accept_stale: bool,
+    /// Also give claims the data that they had before the update; their present data goes to the trash
+    #[arg(long)]
+    pub(crate) with_data: bool,
     #[command(flatten)]
     pub(crate) common: Common,
 }

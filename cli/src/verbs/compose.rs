@@ -7,15 +7,18 @@ mod life;
 mod lists;
 mod logs;
 mod look;
+mod migrate;
 mod programs;
 mod session;
 mod steps;
 mod up;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use futures::future::join_all;
 use serde_json::Value;
@@ -47,6 +50,7 @@ pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) ->
         name: flags.project_name,
         profiles: flags.profiles,
         services: Vec::new(),
+        also_active: Vec::new(),
     };
     let shown = match flags.progress.as_str() {
         "quiet" => Shown::Nothing,
@@ -55,19 +59,19 @@ pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) ->
     };
     match flags.verb {
         ComposeVerb::Config(flags) => Box::pin(look::config(client.ok(), &load(&options, &flags.named)?, &flags)).await,
-        ComposeVerb::Up(flags) => {
-            Box::pin(up::up(&client?, &load(&options, &flags.creating.services)?, &flags, shown)).await
-        }
+        ComposeVerb::Up(flags) => Box::pin(up::up(&client?, &options, &flags, shown)).await,
+        ComposeVerb::Migrate(flags) => Box::pin(migrate::run(client, &options, &flags, shown)).await,
         ComposeVerb::Create(creating) => {
             let flags = UpFlags { no_start: true, creating, ..UpFlags::default() };
-            Box::pin(up::up(&client?, &load(&options, &flags.creating.services)?, &flags, shown)).await
+            Box::pin(up::up(&client?, &options, &flags, shown)).await
         }
         ComposeVerb::Version { short: true } => print(concat!(env!("CARGO_PKG_VERSION"), "\n")),
         ComposeVerb::Version { .. } => print(concat!("skein compose version ", env!("CARGO_PKG_VERSION"), "\n")),
         ComposeVerb::Ls { all, how } => Box::pin(lists::ls(&client?, all, &how)).await,
         ComposeVerb::Run(flags) => {
-            let project = load(&options, &flags.invocation.words[..1])?;
-            Box::pin(session::run(&client?, &project, &flags, shown)).await
+            let client = client?;
+            let project = load_to_deploy(&client, &options, &flags.invocation.words[..1]).await?;
+            Box::pin(session::run(&client, &project, &flags, shown)).await
         }
         ComposeVerb::Build(flags) => Box::pin(images::build(&client?, &load(&options, &flags.services)?, &flags)).await,
         ComposeVerb::Pull { ignore_pull_failures, ignore_buildable, quiet, services } => {
@@ -125,6 +129,18 @@ fn load(options: &Options, services: &[String]) -> Result<Project, Failure> {
     Ok(project)
 }
 
+/// The same for a verb that may replace pods. A service of another profile that runs in one of them stays in it.
+async fn load_to_deploy(client: &Client, options: &Options, services: &[String]) -> Result<Project, Failure> {
+    let project = load(options, services)?;
+    if project.inactive.is_empty() {
+        return Ok(project);
+    }
+    let mut cluster = Cluster::new(&project.name);
+    refresh(client, &mut cluster).await?;
+    let also_active = plan::running_sidecars(&cluster, &project);
+    if also_active.is_empty() { Ok(project) } else { load(&Options { also_active, ..options.clone() }, services) }
+}
+
 /// Reads what the cluster has of a project.
 async fn read(client: &Client, project: &str) -> Result<Cluster, Failure> {
     let mut cluster = Cluster::new(project);
@@ -172,12 +188,17 @@ fn refusal<T: Display>(problems: &[T]) -> Failure {
     Failure::exit(FAILED)
 }
 
+/// Prints a warning, unless this command has printed it before.
 fn warn(what: impl Display) {
-    note(format!("warning: {what}"));
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let line = format!("warning: {what}");
+    if PRINTED.lock().unwrap_or_else(PoisonError::into_inner).insert(line.clone()) {
+        note(line);
+    }
 }
 
 /// A line on stderr, which leaves stdout to what programs read.
-fn note(line: impl Display) {
+pub(super) fn note(line: impl Display) {
     // Without stderr there is nobody to tell.
     let _ = writeln!(io::stderr(), "{}", printable(&line.to_string()));
 }

@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use skein_history::report::{EndedVolume, UndoRequest, Undone};
+use skein_history::report::{EarlierData, EndedVolume, UndoRequest, Undone};
 
-use super::history::{change_lines, failure, print_lines, read, size, title, warn};
+use super::history::{ago, change_lines, failure, print_lines, read, size, title, warn};
 use crate::args::history::UndoFlags;
 use crate::client::{Client, ClientError};
 use crate::failure::Failure;
@@ -21,9 +21,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// When there is none, something is missing, or the user says no.
 pub(super) async fn run(client: Client, flags: UndoFlags) -> Result<(), Failure> {
-    let UndoFlags { id, yes, dry_run, partial, accept_stale, common } = flags;
+    let UndoFlags { id, yes, dry_run, partial, accept_stale, with_data, common } = flags;
     let (client, is_json) = (client.within(TIMEOUT), common.output.is_some());
-    let request = UndoRequest { id, dry_run: true, partial, accept_stale };
+    let request = UndoRequest { id, dry_run: true, partial, accept_stale, with_data };
     let answer = send(&client, &request).await?;
     let planned: Undone = read(answer.clone())?;
     let is_refused = !planned.missing.is_empty() && !partial;
@@ -33,11 +33,12 @@ pub(super) async fn run(client: Client, flags: UndoFlags) -> Result<(), Failure>
     warn(&planned.warnings);
     // The second request names it, since the user may have made another operation meanwhile.
     let id = request.id.clone().unwrap_or_else(|| planned.operation.id.clone());
+    let again = if with_data { format!("{id} --with-data") } else { id.clone() };
     if dry_run || is_refused || planned.steps.is_empty() {
-        return end(&planned, &id, is_json.then_some(&answer), is_refused);
+        return end(&planned, &again, is_json.then_some(&answer), is_refused);
     }
     confirm("Go ahead?", yes)?;
-    let request = UndoRequest { id: Some(id.clone()), dry_run: false, ..request };
+    let request = UndoRequest { id: Some(id), dry_run: false, ..request };
     let answer = send(&client, &request).await?;
     let made: Undone = read(answer.clone())?;
     if !is_json && (made.steps != planned.steps || made.missing != planned.missing) {
@@ -48,7 +49,7 @@ pub(super) async fn run(client: Client, flags: UndoFlags) -> Result<(), Failure>
     }
     let new: Vec<String> = made.warnings.iter().filter(|it| !planned.warnings.contains(it)).cloned().collect();
     warn(&new);
-    end(&made, &id, is_json.then_some(&answer), !made.done)
+    end(&made, &again, is_json.then_some(&answer), !made.done)
 }
 
 fn end(undone: &Undone, id: &str, json: Option<&Value>, is_refused: bool) -> Result<(), Failure> {
@@ -111,6 +112,13 @@ fn plan_lines(undone: &Undone) -> Vec<String> {
         lines.extend(change_lines(step, verb).into_iter().map(|line| format!("  {line}")));
     }
     lines.extend(undone.restarts.iter().map(|pod| format!("  restart {pod}")));
+    lines
+        .extend(undone.snapshots.iter().filter(|it| it.returns).map(|EarlierData { about, taken_ms, bytes, .. }| {
+        let (claim, size, when) = (format!("{}/{}", about.namespace, about.name), size(*bytes), ago(*taken_ms));
+        format!(
+            "  data: {claim} gets its snapshot from before the update ({size}, {when}), without what was written since"
+        )
+    }));
     lines.extend(undone.volumes.iter().map(|volume| format!("  {}", volume_line(volume))));
     lines.extend(undone.left_alone.iter().map(|text| format!("  left alone: {text}")));
     lines.extend(undone.missing.iter().map(|text| format!("  missing: {text}")));

@@ -1,5 +1,6 @@
 //! The verbs of `volume`. `abandon` gives up the data of a lost claim.
 
+pub(super) mod convert;
 mod list;
 mod repair;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_gossip::Instant;
-use skein_model::cause::{IMPORTING, WAITS_FOR_DEVICE};
+use skein_model::cause::{IMPORTING, TAKING_SNAPSHOT, WAITS_FOR_DEVICE};
 use skein_model::devices::Grant;
 use skein_model::objects::pod::{Container as ContainerTemplate, RestartPolicy};
 use skein_model::runtime::{ContainerInfo, Exit};
@@ -203,7 +203,7 @@ impl Container {
             return false;
         }
         self.current = None;
-        let is_failure = reason != IMPORTING;
+        let is_failure = reason != IMPORTING && reason != TAKING_SNAPSHOT;
         if !is_failure {
             self.start.clear();
         }

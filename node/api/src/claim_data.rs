@@ -2,8 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use std::path::PathBuf;
+
 use futures::future::BoxFuture;
 use skein_crdt_state::{Edit, LeafPath, ObjectKey, Scalar};
+use skein_history::undo::Data;
+use skein_model::objects::volume_claim::revival::{Form, Revived};
+use skein_values::volumes::VolumeUse;
 
 /// The data of one deleted claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,5 +88,33 @@ pub trait ClaimData: Send + Sync {
         claim: DeletedClaim,
         new: ObjectKey,
         accept_stale: bool,
+        data: Option<Data>,
     ) -> BoxFuture<'_, Result<Vec<Edit>, DataError>>;
+
+    /// Succeeds if a node still has this snapshot of a claim. Changes nothing.
+    ///
+    /// # Errors
+    /// When it has not, or does not answer.
+    fn check_snapshot(&self, snapshot: Revived) -> BoxFuture<'_, Result<(), DataError>>;
+
+    /// Succeeds if a claim that still exists can get this form and size, and returns the room that its data takes. Changes nothing.
+    ///
+    /// # Errors
+    /// What stands in the way.
+    fn check_conversion(
+        &self,
+        claim: DeletedClaim,
+        form: Form,
+        size: u64,
+    ) -> BoxFuture<'_, Result<Option<u64>, DataError>>;
+
+    /// How much data these claims have, and warnings about nodes that did not answer.
+    fn describe(&self, claims: Vec<ObjectKey>) -> BoxFuture<'_, (Vec<VolumeUse>, Vec<String>)>;
+
+    /// Begins to copy a folder or a file of this machine into a replicated claim that waits for its data. [`ClaimData::describe`] tells
+    /// how far that is.
+    ///
+    /// # Errors
+    /// When the claim waits for none, or this node keeps no copies.
+    fn fill(&self, claim: ObjectKey, path: Option<PathBuf>) -> BoxFuture<'_, Result<(), DataError>>;
 }

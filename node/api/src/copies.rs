@@ -13,8 +13,8 @@ use super::shell::Shell;
 /// The label of a Node that neither votes nor keeps copies. Clients can neither set nor remove it.
 const OBSERVER_LABEL: &str = "node-role.kubernetes.io/observer";
 
-/// Checks a claim, or a StatefulSet's templates of claims; `current` is the previous version. Returns the warning for a new object in
-/// a cluster of fewer than three machines.
+/// Checks a claim, or a StatefulSet's templates of claims; `current` is the previous version. Returns the warnings for a new object: that
+/// its pods stay together, and that the cluster has too few machines.
 ///
 /// # Errors
 /// 422 when it asks for what a replicated volume cannot do.
@@ -23,11 +23,12 @@ pub(super) async fn admit(
     target: &Target,
     current: Option<&Rendered>,
     new: &Value,
-) -> Result<Option<String>, Status> {
+) -> Result<Vec<String>, Status> {
     let resource = target.resource;
     let before = current.map(|current| copies::claims(resource, &current.value)).unwrap_or_default();
     let claims = copies::claims(resource, new);
     let mut problems = Vec::new();
+    let mut sharing = None;
     let (mut most_copies, mut most_at_one_site): (Option<usize>, usize) = (None, 0);
     for (i, claim) in claims.iter().enumerate() {
         let Some(name) = claim.class() else { continue };
@@ -39,16 +40,19 @@ pub(super) async fn admit(
             most_at_one_site = most_at_one_site.max(count);
         }
         most_copies = most_copies.max(Some(count));
+        sharing = sharing.or(claim.warning_of_sharing());
         problems.extend(claim.problems(before.get(i)));
     }
     if !problems.is_empty() {
         return Err(Status::invalid(resource.group, resource.kind_name, target.name(), &problems));
     }
-    let Some(count) = most_copies.filter(|_| current.is_none()) else { return Ok(None) };
+    let Some(count) = most_copies.filter(|_| current.is_none()) else { return Ok(Vec::new()) };
     let nodes = shell.backend.list(NODES.kind(), None).await?;
     let labels = nodes.iter().map(|node| &node.value["metadata"]["labels"]);
     let machines: Vec<&Value> = labels.filter(|labels| labels[OBSERVER_LABEL].is_null()).collect();
     let staying = machines.iter().filter(|labels| labels[ROAMS_LABEL] != "true");
     let sites = staying.filter_map(|labels| labels[SITE_LABEL].as_str());
-    Ok(copies::warning_of_sites(sites, most_at_one_site).or_else(|| copies::warning_of_few(machines.len(), count)))
+    let few =
+        copies::warning_of_sites(sites, most_at_one_site).or_else(|| copies::warning_of_few(machines.len(), count));
+    Ok(sharing.into_iter().chain(few).collect())
 }

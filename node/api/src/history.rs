@@ -1,4 +1,4 @@
-//! The routes of the history and the trash. What they show is in `skein-history`; here it is cut down to what the caller may read.
+//! The routes of the history, the trash and the data of claims. What they show is in `skein-history`; here it is cut down to what the caller may read.
 
 use std::sync::Arc;
 
@@ -26,13 +26,14 @@ use super::shell::{Call, Shell, now_ms};
 pub mod peers;
 mod requests;
 mod undo;
+mod volumes;
 
 pub(crate) use requests::{attribute, end_connection};
 pub use requests::{on_behalf_of, sign, with_notes};
 pub use skein_images::Author;
 
-/// The path whose requests may wait for deletions to end and for volumes to return.
-pub(crate) const UNDO_PATH: &str = "/skein/v1/undo";
+/// The paths whose requests may wait for deletions to end and for volumes to return.
+pub(crate) const SLOW_PATHS: [&str; 2] = ["/skein/v1/undo", "/skein/v1/convert"];
 /// How many operations are listed unless the caller says.
 const DEFAULT_LIMIT: u64 = 100;
 
@@ -42,8 +43,8 @@ const DEFAULT_LIMIT: u64 = 100;
 /// When the request is malformed, or names nothing that the caller may see.
 pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call, verb: &str) -> Result<Option<Answer>, Status> {
     let expected = match verb {
-        "history" | "blame" | "diff" | "trash" => Method::GET,
-        "undo" | "empty-trash" => Method::POST,
+        "history" | "blame" | "diff" | "trash" | "volumes" => Method::GET,
+        "undo" | "empty-trash" | "convert" | "fill" => Method::POST,
         _ => return Ok(None),
     };
     if call.method != expected {
@@ -55,6 +56,9 @@ pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call, verb: &str) -> Result
     let query = Query::parse(call.uri.query())?;
     let answer = match verb {
         "undo" => json!(undo::serve(shell, call).await?),
+        "convert" => json!(undo::convert::serve(shell, call).await?),
+        "volumes" => json!(Box::pin(volumes::list(shell, call, &query)).await?),
+        "fill" => Box::pin(volumes::fill(shell, call)).await.map(|()| json!({}))?,
         "empty-trash" => Box::pin(empty_trash(shell, call)).await.map(|()| json!({}))?,
         "history" => json!(View::of(shell, call, &query).await?.operations(shell, &query).await?),
         "trash" => json!(View::of(shell, call, &query).await?.trash(shell).await),

@@ -49,6 +49,7 @@ mod selected;
 pub mod server;
 mod services;
 pub mod shell;
+mod snapshots;
 pub mod status;
 pub mod stream_kind;
 pub mod streams;

@@ -305,7 +305,7 @@ impl Shell {
         request: Request<Body>,
         line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
-        let is_long = registry::is_its(request.uri().path()) || request.uri().path() == history::UNDO_PATH;
+        let is_long = registry::is_its(request.uri().path()) || history::SLOW_PATHS.contains(&request.uri().path());
         let limit = if is_long { registry::REQUEST_LIMIT } else { REQUEST_LIMIT };
         let work = AssertUnwindSafe(self.admitted(origin, certificate, request, line)).catch_unwind();
         match tokio::time::timeout(limit, work).await {

@@ -64,6 +64,8 @@ kinds! {
     Drill: "drill-request", 3;
     /// Asks a peer what its wall clock shows.
     Clock: "wall-clock", 4;
+    /// Asks a peer how much data claims have, and whether it could convert one.
+    ClaimUse: "claim-use", 4;
 }
 
 impl StreamKind {

@@ -159,4 +159,9 @@ pub trait Cluster: Send + Sync {
 
     /// Gives the cluster an image that was read so. Returns a warning, if there is one.
     fn import_image(&self, name: String, archive: Archive) -> BoxFuture<'_, Result<Option<String>>>;
+
+    /// Notes that a backup of this time has the volumes with these uids. A cluster need not remember that.
+    fn note_saved(&self, _uids: std::collections::BTreeSet<String>, _time_ms: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 }

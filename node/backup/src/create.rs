@@ -89,7 +89,10 @@ pub(crate) async fn create_as(
             return Err(Error::other("parts of the backup were deleted while it was made; try again"));
         }
         let made = (manifest.summary.clone(), manifest.notes.gaps.clone());
-        repository.commit(manifest).await.map(|()| made)
+        let saved = manifest.volumes.iter().map(|volume| volume.uid.clone()).collect();
+        repository.commit(manifest).await?;
+        cluster.note_saved(saved, now_ms).await;
+        Ok(made)
     };
     let made = made.await;
     // Chunks that arrived after the clean-up would stay.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use skein_values::compose::ONE_OFF_LABEL;
 use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
 use skein_values::json::elements;
 use skein_values::rank::Rank;
@@ -19,8 +20,6 @@ pub(crate) const SERVICE: &str = "Service";
 pub(crate) const DEFINITION: &str = "CustomResourceDefinition.apiextensions.k8s.io";
 /// The finalizer that a claim gets when it is deleted while in use.
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
-/// The label of a pod that `skein compose run` has made.
-const ONE_OFF_LABEL: &str = "compose.skein.dev/one-off";
 
 /// Kinds that describe machines or moments, or whose data no backup holds.
 const LEFT_OUT: [&str; 6] = ["ControllerRevision", "Event", "Lease", "Node", "VolumeSnapshot", "VolumeSnapshotContent"];

@@ -14,6 +14,7 @@
 mod emptying;
 mod fate;
 mod review;
+pub mod snapshots;
 
 pub use emptying::{Emptying, Position, Tombstone};
 pub use fate::{Fate, Item, Policy, Reason, Room, Stay, fate};

@@ -67,6 +67,26 @@ pub struct Record {
     pub shared: BTreeSet<PathBuf>,
     /// For a workload of an earlier release, the host name that it had. Some programs keep their data under it.
     pub hostnames: BTreeMap<String, String>,
+    /// Set while `migrate` runs, and after it was interrupted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migrating: Option<Migrating>,
+    /// Docker's containers that `migrate` keeps from starting when the machine boots.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub parked: BTreeSet<String>,
+}
+
+/// How far a `migrate` is, and what it must start again if it fails.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Migrating {
+    /// The claims that it makes.
+    pub claims: BTreeSet<String>,
+    /// Docker's containers that ran.
+    pub containers: BTreeSet<String>,
+    /// The services that ran under skein.
+    pub services: BTreeSet<String>,
+    /// Whether all is copied and compared.
+    pub is_copied: bool,
 }
 
 /// A pull that has brought an older image than a machine has, as when a tag is moved back.
@@ -193,6 +213,27 @@ impl Cluster {
             object["kind"] = kind.into();
             self.objects.push(object);
         }
+    }
+
+    /// The cluster with these objects too, each in the place of its namesake.
+    #[must_use]
+    pub fn with(&self, objects: impl IntoIterator<Item = Value>) -> Self {
+        let mut cluster = self.clone();
+        for new in objects {
+            let is_alike = |old: &Value| old["kind"] == new["kind"] || (is_workload(old) && is_workload(&new));
+            let is_here = |old: &Value| old["metadata"]["namespace"] == *self.namespace;
+            cluster.objects.retain(|old| !(is_alike(old) && is_here(old) && name_of(old) == name_of(&new)));
+            cluster.objects.push(new);
+        }
+        cluster
+    }
+
+    /// Takes the project's claims of these names out, and returns them.
+    pub fn take_claims(&mut self, names: &BTreeSet<String>) -> Vec<Value> {
+        let is_meant = |one: &mut Value| {
+            one["kind"] == CLAIM && one["metadata"]["namespace"] == *self.namespace && names.contains(name_of(one))
+        };
+        self.objects.extract_if(.., is_meant).collect()
     }
 
     /// The project's record, if it has ever been up.

@@ -56,7 +56,8 @@ pub(crate) fn read_text(files: &dyn Files, path: &Path) -> Result<String, String
 }
 
 /// A path as seen from a folder, without `.` and `..`.
-pub(crate) fn join(folder: &Path, path: impl AsRef<Path>) -> PathBuf {
+#[must_use]
+pub fn join(folder: &Path, path: impl AsRef<Path>) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in folder.join(path).components() {
         match part {

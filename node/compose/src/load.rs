@@ -42,6 +42,8 @@ pub struct Options {
     pub profiles: Vec<String>,
     /// The services that the command names. Their profiles are active too.
     pub services: Vec<String>,
+    /// Services that are active without their profiles.
+    pub also_active: Vec<String>,
 }
 
 /// Reads a project.

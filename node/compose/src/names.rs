@@ -3,11 +3,11 @@
 use sha2::{Digest as _, Sha256};
 
 /// On every object of a project: the project's namespace.
-pub(crate) const PROJECT: &str = "compose.skein.dev/project";
+pub(crate) const PROJECT: &str = skein_values::compose::PROJECT_LABEL;
 /// On a service's objects and pods: the name of its workload.
 pub(crate) const WORKLOAD: &str = "compose.skein.dev/workload";
 /// On a pod of `run`, in place of [`WORKLOAD`], so that no Service leads to it.
-pub(crate) const ONE_OFF: &str = "compose.skein.dev/one-off";
+pub(crate) const ONE_OFF: &str = skein_values::compose::ONE_OFF_LABEL;
 /// On a pod of `run`: what the policy for its ports selects.
 pub(crate) const RUN: &str = "compose.skein.dev/run";
 /// On an object: a hash of what `up` wrote. On a pod: that of its template.
@@ -32,6 +32,12 @@ pub(crate) const VOLUME: &str = "compose.skein.dev/volume";
 pub(crate) const EXTERNAL: &str = "compose.skein.dev/external";
 /// On a claim, from its creation until its Docker volume is copied.
 pub(crate) const IMPORTING: &str = "compose.skein.dev/importing";
+/// On a claim that was a folder or a file: its path as the files name it, and whether it was a file.
+pub(crate) const PATH: &str = "compose.skein.dev/path";
+pub(crate) const ONE_FILE: &str = "compose.skein.dev/file";
+/// On a claim that `migrate` has filled: from which path, and when that had last been modified.
+pub(crate) const ORIGINAL: &str = "compose.skein.dev/original";
+pub(crate) const MODIFIED: &str = "compose.skein.dev/modified";
 /// A node label that no node has. A stopped DaemonSet selects it.
 pub(crate) const STOPPED: &str = "compose.skein.dev/stopped";
 pub(crate) const START_AFTER: &str = "skein.dev/start-after";

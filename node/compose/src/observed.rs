@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::{CLAIM, Cluster, RECORD, is_workload, name_of, summary_of};
 use crate::json::Json as _;
-use crate::names::{EXTERNAL, ONE_OFF, PROJECT, START_AFTER, VOLUME, WORKLOAD};
+use crate::names::{EXTERNAL, ONE_OFF, PATH, PROJECT, START_AFTER, VOLUME, WORKLOAD};
 use crate::problem::Problem;
 
 /// A project's objects in a cluster.
@@ -44,6 +44,8 @@ pub(crate) struct Claim<'a> {
     pub(crate) volume: Option<String>,
     /// Whether the files called it `external` at the last `up`.
     pub(crate) is_external: bool,
+    /// The folder or file that it has been.
+    pub(crate) path: Option<String>,
     /// A machine that has its data, and is away.
     pub(crate) absent_machine: Option<String>,
 }
@@ -126,6 +128,7 @@ fn claim<'a>(cluster: &Cluster, object: &'a Value, mut metadata: Metadata) -> Re
         name: metadata.name,
         volume: metadata.annotations.remove(VOLUME),
         is_external: metadata.annotations.contains_key(EXTERNAL),
+        path: metadata.annotations.remove(PATH),
         absent_machine,
     })
 }

@@ -2,6 +2,7 @@
 
 mod docker;
 mod down;
+mod migrate;
 mod one_off;
 mod room;
 mod select;
@@ -12,7 +13,10 @@ use serde_json::{Value, json};
 
 pub use self::docker::DockerContainer;
 pub(crate) use self::docker::written_paths;
-pub use self::down::{Down, DownRequest, down, rm};
+pub use self::down::{Down, DownRequest, down, down_whole, rm};
+pub use self::migrate::{
+    Contents, Export, MigrateRequest, Migration, Part, Target, exports, has_run_on, migrate, mounts_any,
+};
 pub use self::one_off::{OneOff, one_off, opening};
 pub use self::select::{Along, Known, select};
 pub use self::start::{Here, Start, outdated, start};
@@ -37,6 +41,8 @@ pub enum Step {
     AwaitEnd(Vec<String>),
     /// Run this pod until it has started, by when it has copied that Docker volume; then delete it.
     Import(Value, String),
+    /// Give this claim that class, with its data.
+    Convert(Value, String),
 }
 
 impl Step {
@@ -69,7 +75,9 @@ impl Step {
                 "The volume {} is deleted. To bring it back, see: skein trash, skein undo",
                 name_of(object)
             )),
-            Step::Import(_, volume) => Some(format!("Docker's volume {volume} is copied, and stays as it was.")),
+            Step::Import(_, volume) => Some(format!(
+                "Docker's volume {volume} is copied, and stays as it was. Scripts that mount it no longer see new data."
+            )),
             _ => None,
         }
     }
@@ -143,6 +151,37 @@ pub fn ended_by<'a>(cluster: &'a Cluster, step: &Step) -> Vec<&'a Value> {
         Step::Patch(one, _) | Step::Delete(one) if is_workload(one) && !is_finished(one) => cluster.pods(name_of(one)),
         _ => Vec::new(),
     }
+}
+
+/// The workloads that steps of `stop` or `down` end.
+#[must_use]
+pub fn ended_workloads(steps: &[Step]) -> Vec<&str> {
+    let awaited = steps.iter().filter_map(|step| if let Step::AwaitEnd(names) = step { Some(names) } else { None });
+    awaited.flatten().map(String::as_str).collect()
+}
+
+/// The claims of the workloads that these steps give another image. `has_moved`: whether a name stands for another than before.
+#[must_use]
+pub fn updated_claims<'a>(cluster: &Cluster, steps: &'a [Step], has_moved: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
+    let images = |workload: &Value| {
+        let containers = workload["spec"]["template"]["spec"]["containers"].items().iter();
+        Vec::from_iter(containers.map(|one| one["image"].text().to_owned()))
+    };
+    let is_updated = |new: &&Value| {
+        let has_moved = images(new).iter().any(|image| has_moved(image));
+        is_workload(new) && cluster.workload(name_of(new)).is_some_and(|old| has_moved || images(old) != images(new))
+    };
+    let applied = steps.iter().filter_map(|step| if let Step::Apply(new) = step { Some(new) } else { None });
+    applied.filter(is_updated).flat_map(claims_of).collect()
+}
+
+/// The services that run beside an active one in its pod, although their profiles are not active. They can only stay or go with it.
+#[must_use]
+pub fn running_sidecars(cluster: &Cluster, project: &crate::Project) -> Vec<String> {
+    let running =
+        cluster.workloads().filter(|one| !is_stopped(one) && !is_finished(one)).map(|one| summary_of(one).services);
+    let of_active = running.filter(|services| services.first().is_some_and(|first| !project.service(first).is_null()));
+    of_active.flatten().filter(|name| project.inactive.contains(name)).collect()
 }
 
 /// One of these workloads that is to have pods, although it was deleted or stopped. Someone has brought it back, so it will not end.

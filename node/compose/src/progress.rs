@@ -1,24 +1,21 @@
-//! How a project's services are: for `ps`, while `up` waits, and afterwards where they answer and what they would survive.
-
-use std::collections::BTreeMap;
+//! How a project's services are: for `ps`, while `up` waits, and afterwards where they answer.
 
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::cluster::{CLAIM, Cluster, annotation, fingerprint, is, is_same_pod, name_of, needs, owner_of, summary_of};
+use crate::cluster::{Cluster, annotation, fingerprint, is, is_same_pod, name_of, needs, owner_of, summary_of};
 use crate::copies::Copied;
 use crate::json::Json as _;
 use crate::names::{CONTAINER_NAME, ENGINE, POD, label};
-use crate::plan::{claims_of, is_stopped};
+use crate::plan::is_stopped;
 use crate::problem::Problem;
+pub use crate::survival::survival;
 
 /// Reasons for which a container waits, and which waiting longer does not mend.
 const HOPELESS: [&str; 4] = ["ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "ImportRefused"];
 /// Reasons that may pass by themselves, and for how many seconds `up` waits for that.
 const START_ERRORS: [&str; 3] = ["CreateContainerConfigError", "CreateContainerError", "RunContainerError"];
 const START_ERROR_TIMEOUT_S: u64 = 30;
-/// The fewest machines of which a majority remains when one is lost.
-const MACHINES_FOR_A_MAJORITY: usize = 3;
 
 /// How far a service is, the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -360,83 +357,22 @@ pub fn addresses(cluster: &Cluster, machine: &str) -> Vec<[String; 2]> {
     rows
 }
 
-/// Which services would survive the loss of their machine, and what ties the others, in sentences.
+/// The services with data whose containers may still run on a machine that is away, each with that machine. They end when it is back.
+/// Those on replicated volumes have ended by themselves.
 #[must_use]
-pub fn survival(cluster: &Cluster) -> Vec<String> {
-    let machines = cluster.all("Node").count();
-    if machines == 1 {
-        return vec![
-            "The cluster has one machine, so nothing survives its loss. Add one with: skein invite".to_owned(),
-        ];
-    }
-    let lasting = Vec::from_iter(cluster.workloads().filter(|one| !is(one, "Complete") && one["kind"] != "DaemonSet"));
-    let mut tied = BTreeMap::new();
-    for workload in &lasting {
-        let ties = ties_in(cluster, workload, machines);
-        if !ties.is_empty() {
-            let machine = cluster.pods(name_of(workload)).first().and_then(|pod| pod["spec"]["nodeName"].as_str());
-            tied.insert(
-                name_of(workload),
-                format!("is tied to {} by {}", machine.unwrap_or("one machine"), ties.join(" and ")),
-            );
-        }
-    }
-    // A pod that replaces a lost one waits for what it depends on, which may have been lost with it.
-    for _ in 0..lasting.len() {
-        for workload in &lasting {
-            if let Some((other, _)) =
-                needs(workload).find(|(name, until)| *until != "completed" && tied.contains_key(name))
-            {
-                tied.entry(name_of(workload))
-                    .or_insert_with(|| format!("cannot start without {other}, so it is tied with it"));
-            }
-        }
-    }
-    let mut free = Vec::new();
-    let mut lines = Vec::new();
-    for workload in lasting {
-        let services = summary_of(workload).services;
-        match tied.get(name_of(workload)) {
-            Some(how) => lines.push(format!("{} {how}.", services.join(", "))),
-            None => free.extend(services),
-        }
-    }
-    free.sort();
-    lines.sort();
-    Vec::from_iter(
-        (!free.is_empty())
-            .then(|| format!("Would survive the loss of a machine: {}.", free.join(", ")))
+pub fn out_of_reach(cluster: &Cluster, workloads: &[&str]) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for workload in workloads.iter().filter_map(|name| cluster.workload(name)) {
+        let is_away = |machine: &&str| cluster.find("Node", machine).is_some_and(|node| !is(node, "Ready"));
+        let pods = cluster
+            .pods(name_of(workload))
             .into_iter()
-            .chain(lines),
-    )
-}
-
-/// What keeps a workload on its machine, in a cluster of so many.
-fn ties_in(cluster: &Cluster, workload: &Value, machines: usize) -> Vec<String> {
-    let (summary, spec) = (summary_of(workload), &workload["spec"]["template"]["spec"]);
-    let mut ties = summary.ties;
-    for claim in claims_of(workload).filter_map(|name| cluster.find(CLAIM, name)) {
-        let class = claim["spec"]["storageClassName"].text();
-        let own = cluster.find("StorageClass", class).unwrap_or(&Value::Null);
-        if class != "copies" && (own["provisioner"] != "skein.dev/copies" || own["parameters"]["copies"] == "1") {
-            ties.push(format!("the volume {}, which has no copy", name_of(claim)));
-        } else if (1..MACHINES_FOR_A_MAJORITY).contains(&machines) {
-            ties.push(format!("the volume {}, which needs three machines to move", name_of(claim)));
-        }
+            .filter(|pod| !matches!(pod["status"]["phase"].text(), "Succeeded" | "Failed"));
+        let machine = pods.filter_map(|pod| pod["spec"]["nodeName"].as_str()).find(is_away);
+        let is_tied = !crate::survival::ties_in(cluster, workload, 0).is_empty();
+        found.extend(machine.filter(|_| is_tied).map(|it| (summary_of(workload).services.join(", "), it.to_owned())));
     }
-    let limits = spec["containers"].items().iter().flat_map(|one| one["resources"]["limits"].entries());
-    ties.extend(limits.filter(|limit| limit.0.contains("/by-id-")).map(|_| "a device, which it follows".to_owned()));
-    let constraints =
-            spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"][0]
-                ["matchExpressions"]
-                .items();
-    ties.extend(
-        constraints
-            .iter()
-            .filter(|one| one["key"] == crate::names::HOSTNAME && one["operator"] == "In")
-            .map(|_| "its constraint".to_owned()),
-    );
-    ties
+    found
 }
 
 /// What a service gets otherwise than under Docker because it may run on any machine, in sentences.

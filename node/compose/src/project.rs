@@ -123,7 +123,7 @@ impl Project {
         }
         for name in self.services() {
             self.profiles.extend(self.model["services"][&name]["profiles"].texts().map(str::to_owned));
-            if !is_active(self.service(&name), &active) {
+            if !is_active(self.service(&name), &active) && !options.also_active.contains(&name) {
                 self.model["services"].remove(&name);
                 self.inactive.insert(name);
             }

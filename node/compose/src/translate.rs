@@ -19,12 +19,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 pub(crate) use self::container::{literal, set_user};
+pub(crate) use self::mounts::is_like_file;
 pub(crate) use self::network::RESERVED;
 use crate::attributes::{self, FILE, Support};
 use crate::cluster::{self, Cluster, KINDS, Record};
 use crate::copies::{self, Copied, MAX_COPIED_BYTES};
 use crate::files::Files;
 use crate::json::{Json as _, without_nulls};
+use crate::moved::Moved;
 use crate::names::{self, HOSTNAME, WORKLOAD, label};
 use crate::plan::{meets, order};
 use crate::problem::{Problem, Report, below};
@@ -110,6 +112,7 @@ struct Translator<'a> {
     given_hostnames: BTreeSet<String>,
     /// The workloads that run at home in any case. They mount the folder's own files, as in Docker.
     at_home: &'a BTreeSet<String>,
+    moved: Vec<Moved>,
 }
 
 /// Translates the active services of a project.
@@ -126,6 +129,15 @@ pub fn translate(project: &Project, files: &dyn Files, setting: Setting) -> Resu
     let at_home: BTreeSet<String> =
         with_copies.objects.iter().filter(is_at_home).map(|one| cluster::name_of(one).to_owned()).collect();
     if at_home.is_empty() { Ok(with_copies) } else { translate_with(project, files, setting, &at_home) }
+}
+
+/// The paths that tie services to the project's home, without those that could be copies.
+pub(crate) fn host_paths(
+    project: &Project,
+    files: &dyn Files,
+    setting: Setting,
+) -> Result<BTreeSet<std::path::PathBuf>, Vec<Problem>> {
+    Ok(translate_with(project, files, setting, &BTreeSet::new())?.home_paths.into_iter().map(Into::into).collect())
 }
 
 fn translate_with(
@@ -146,6 +158,7 @@ fn translate_with(
         workloads,
         given_hostnames,
         at_home,
+        moved: setting.cluster.moved(&project.folder),
     };
     translator.check_attributes();
     let mut pods = translator.pods();

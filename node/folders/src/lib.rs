@@ -1,11 +1,15 @@
-//! Trees of files on this machine: removing them, and measuring them.
+//! Trees of files on this machine: removing, measuring and copying them.
 //!
 //! [`remove_tree`] is the only function of skein that removes a tree; `clippy.toml` forbids the library's. Whether the data of a deleted
 //! claim may go is decided in `skein-claims`.
 
+mod copy;
 mod mounts;
 mod remove;
 pub mod size;
+mod survey;
 
+pub use copy::{CopyError, Observer, Phase, copy_tree, sync};
 pub use mounts::is_mount_point;
 pub use remove::{Reason, RemoveError, remove_tree};
+pub use survey::{Disk, Survey, survey};

@@ -35,6 +35,8 @@ pub enum Reason {
     Unfinished,
     /// The user has asked to delete this machine's data.
     Uninstall,
+    /// It is a snapshot from before an update, and its claim has as many newer ones as it may.
+    OldSnapshot,
     /// It is skein's own, and has no data of a user.
     Scratch,
 }
@@ -206,6 +208,7 @@ impl fmt::Display for Reason {
             Reason::SpareCopy => "it is a spare copy of a volume, or one of a deleted snapshot",
             Reason::PodRemoved => "its pod is gone",
             Reason::Unfinished => "it was never finished",
+            Reason::OldSnapshot => "its claim has newer snapshots",
             Reason::Uninstall => "skein is uninstalled with its data",
             Reason::Scratch => "skein no longer needs it",
         })

@@ -156,6 +156,12 @@ impl Object {
         requested.or_else(|| self.deleted_ms.and_then(|_| marked()))
     }
 
+    /// Whether it is deleted, or being deleted.
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        self.deleted_ms.is_some() || self.fields.contains_key(DELETION_TIMESTAMP)
+    }
+
     /// Its fields before its deletion began, which removes finalizers.
     pub(crate) fn before_deletion(&self) -> Fields {
         let mut fields = self.fields.clone();

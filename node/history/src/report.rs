@@ -178,6 +178,9 @@ pub struct UndoRequest {
     pub partial: bool,
     /// Takes a copy of a volume that may lack writes.
     pub accept_stale: bool,
+    /// Gives claims the data that they had before the operation's updates. Version 0.3 refuses the field.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub with_data: bool,
 }
 
 /// What an undo would do, or has done.
@@ -199,6 +202,9 @@ pub struct Undone {
     /// The volumes whose claims it deletes.
     #[serde(default)]
     pub volumes: Vec<EndedVolume>,
+    /// The snapshots from before the operation's updates. They come back only with [`UndoRequest::with_data`].
+    #[serde(default)]
+    pub snapshots: Vec<EarlierData>,
     /// The pods that it restarts, since a claim of theirs gets other data.
     #[serde(default)]
     pub restarts: Vec<About>,
@@ -208,6 +214,21 @@ pub struct Undone {
     /// Whether the earlier state was seen to be back, with nothing left alone or missing. Version 0.3 does not look.
     #[serde(default)]
     pub whole: Option<bool>,
+}
+
+/// The snapshot of a claim from before an update.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct EarlierData {
+    /// The claim.
+    #[serde(flatten)]
+    pub about: About,
+    /// When it was taken, in Unix milliseconds.
+    pub taken_ms: u64,
+    /// The room that it takes.
+    pub bytes: u64,
+    /// Whether this undo brings it back.
+    pub returns: bool,
 }
 
 /// A volume whose claim an undo deletes.

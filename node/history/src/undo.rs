@@ -9,19 +9,24 @@
 //! 6. Of a claim the data counts, not the fields.
 
 mod claims;
+mod data;
+mod json;
 mod releases;
 mod uses;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use skein_crdt_state::object::FieldEdit;
 use skein_crdt_state::{Edit, ObjectKey, Scalar, layout};
 use skein_model::custom::{self, DEFINITION_KIND};
 use skein_model::objects::volume_claim::trash::DISPLACED_ANNOTATION;
+use skein_values::compose::ONE_OFF_LABEL;
 use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
 
+pub use self::data::{CONVERTER, Data};
+pub use self::json::{merge_patch, rewrite_uids};
 use crate::kinds::{NAMESPACE, Name, SECRET, is_derived, why_final, why_fixed};
 use crate::lineage::Lineage;
 use crate::object::{DELETION_TIMESTAMP, Fields, Object, differences, is_element, is_kept, is_owner_reference};
@@ -35,8 +40,6 @@ const NOTES: [&str; 7] = ["$applied", "$released", "$owners", "$status", "$final
 const VOLUME_MARKS: [&str; 4] = [NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION, DISPLACED_ANNOTATION];
 /// The annotation of a claim that existed without data until a restore filled it. It makes that restore an operation.
 pub const FILLED_ANNOTATION: &str = "skein.dev/filled-from";
-/// The label of a pod that `skein compose run` has made.
-const ONE_OFF_LABEL: &str = "compose.skein.dev/one-off";
 /// The most fields that a message names.
 const MAX_NAMED: usize = 3;
 
@@ -66,8 +69,10 @@ pub struct Step {
     pub wanted: Fields,
     /// The field manager to write as, so that the tool that made the object can go on managing it.
     pub manager: Manager,
-    /// The claim that has the name of one that returns, and has to end first. That may be the same, if it is still being deleted.
+    /// The claim or Job that has the name of one that returns, and has to end first. That may be the same, if it is still being deleted.
     pub replaces: Option<ObjectKey>,
+    /// Set if a claim is to get other data than it had.
+    pub data: Option<Data>,
 }
 
 /// A field manager, and how it wrote.
@@ -90,8 +95,9 @@ pub struct Volume {
 
 impl Step {
     fn new(action: Action, object: &Object, wanted: Fields, manager: Manager) -> Self {
-        let found = object.fields.clone();
-        Step { action, name: object.name.clone(), key: object.key.clone(), found, wanted, manager, replaces: None }
+        let Object { name, key, fields, .. } = object;
+        let found = fields.clone();
+        Step { action, name: name.clone(), key: key.clone(), found, wanted, manager, replaces: None, data: None }
     }
 
     /// Whether it creates a claim.
@@ -169,18 +175,6 @@ fn json_of(fields: &Fields, keeps: impl Fn(&str) -> bool) -> Value {
         object["metadata"]["finalizers"] = finalizers.into();
     }
     object
-}
-
-/// The JSON merge patch from one value to another. Metadata is never removed as a whole, since it holds the name.
-#[must_use]
-pub fn merge_patch(from: &Value, to: &Value) -> Value {
-    let (Value::Object(from), Value::Object(to)) = (from, to) else { return to.clone() };
-    let gone = from.iter().filter(|(field, _)| !to.contains_key(*field)).map(|(field, old)| {
-        (field.clone(), if field == "metadata" { merge_patch(old, &json!({})) } else { Value::Null })
-    });
-    let set = to.iter().filter(|(field, value)| from.get(*field) != Some(value));
-    gone.chain(set.map(|(field, value)| (field.clone(), merge_patch(from.get(field).unwrap_or(&Value::Null), value))))
-        .collect()
 }
 
 fn is_note(path: &str) -> bool {
@@ -290,6 +284,18 @@ impl History {
     /// Plans the undo of an operation, as far as objects remember it. [`History::forgotten`] names those that may not.
     #[must_use]
     pub fn undo(&self, operation: &Operation) -> Plan {
+        self.planner(operation).finish()
+    }
+
+    /// The same, and claims get the data that they had before the operation's updates.
+    #[must_use]
+    pub fn undo_with_data(&self, operation: &Operation) -> Plan {
+        let mut planner = self.planner(operation);
+        planner.bring_snapshots();
+        planner.finish()
+    }
+
+    fn planner<'a>(&'a self, operation: &'a Operation) -> Planner<'a> {
         let mut planner = Planner::new(self, operation);
         for (name, parts) in by_name(operation, &self.objects) {
             let Some(effect) = Effect::of(&parts).filter(|it| it.existed || it.remains) else { continue };
@@ -301,7 +307,7 @@ impl History {
                 None => planner.name(name, &effect),
             }
         }
-        planner.finish()
+        planner
     }
 }
 
@@ -310,6 +316,8 @@ struct Planner<'a> {
     operation: &'a Operation,
     lineage: Lineage<'a>,
     plan: Plan,
+    /// The workloads that keep a later image than the operation's.
+    changed_since: Vec<Name>,
 }
 
 impl<'a> Planner<'a> {
@@ -318,7 +326,13 @@ impl<'a> Planner<'a> {
         let deleted = history.objects.iter().filter(|it| it.deleted_ms.is_some() || it.deletion().is_some());
         let former_uids = deleted.map(|it| (it.key.uid(cluster).to_string(), it.name.clone())).collect();
         let lineage = Lineage::of(&history.objects, cluster);
-        Planner { history, operation, lineage, plan: Plan { former_uids, ..Plan::default() } }
+        Planner {
+            history,
+            operation,
+            lineage,
+            plan: Plan { former_uids, ..Plan::default() },
+            changed_since: Vec::new(),
+        }
     }
 
     fn name(&mut self, name: &Name, effect: &Effect<'a>) {
@@ -332,6 +346,9 @@ impl<'a> Planner<'a> {
             (false, true, Some(_)) if is_terminating => {}
             (false, true, Some(current)) => self.delete(effect, current),
             (true, true, None) => self.plan.left_alone.push(format!("{name} was deleted since")),
+            (true, true, Some(current)) if name.short_kind() == "Job" && effect.ends_first => {
+                self.replace_job(effect, current);
+            }
             (true, true, Some(current)) => self.change(effect, current),
             (true, false, Some(current)) if current.key != effect.last.key && !is_terminating => {
                 self.compare(effect, current);
@@ -366,6 +383,19 @@ impl<'a> Planner<'a> {
         match object.why_incomplete(&wanted) {
             Some(why) => self.plan.missing.push(format!("{}: {why}", object.name)),
             None => self.step(Action::Create, object, wanted, object),
+        }
+    }
+
+    /// A Job's template cannot be changed, so one that the operation has replaced is replaced again.
+    fn replace_job(&mut self, effect: &Effect<'_>, current: &Object) {
+        if current.key == effect.last.key {
+            self.create(effect);
+            let created = self.plan.steps.last_mut().filter(|step| step.name == current.name);
+            created.into_iter().for_each(|step| step.replaces = Some(current.key.clone()));
+        } else {
+            let before = self.plan.left_alone.len();
+            self.compare(effect, current);
+            self.changed_since.extend((self.plan.left_alone.len() > before).then(|| current.name.clone()));
         }
     }
 
@@ -452,6 +482,7 @@ impl<'a> Planner<'a> {
         let name = &current.name;
         [&mut since, &mut lost].into_iter().for_each(|paths| paths.retain(|path| is_shown(path)));
         if !since.is_empty() {
+            self.changed_since.extend(since.iter().any(|path| path.starts_with("spec.template")).then(|| name.clone()));
             self.plan.left_alone.push(format!("{name}: {} was changed since", named(since.into_iter())));
         }
         if !lost.is_empty() {
@@ -477,7 +508,8 @@ impl<'a> Planner<'a> {
             self.plan.missing.push("the trash has already dropped a part of what was deleted then".to_owned());
         }
         self.plan.steps.sort_by_key(|step| match step.action {
-            Action::Delete => (1, u8::MAX - step.name.rank() as u8),
+            Action::Create if step.brings_snapshot() => (1, 0),
+            Action::Delete => (2, u8::MAX - step.name.rank() as u8),
             Action::Create | Action::Change => (0, step.name.rank() as u8),
         });
         self.plan
@@ -564,18 +596,4 @@ fn named<'a>(paths: impl ExactSizeIterator<Item = &'a str>) -> String {
     let more = paths.len().saturating_sub(MAX_NAMED);
     let named = paths.take(MAX_NAMED).collect::<Vec<_>>().join(", ");
     if more == 0 { named } else { format!("{named} and {more} more") }
-}
-
-/// Replaces the uids of deleted objects by those of their successors. `None` stands for one that has none: references to it as an
-/// owner are dropped.
-pub fn rewrite_uids(value: &mut Value, successors: &BTreeMap<&str, Option<String>>) {
-    if let Some(Value::Array(owners)) = value.get_mut("ownerReferences") {
-        owners.retain(|owner| owner["uid"].as_str().and_then(|uid| successors.get(uid)) != Some(&None));
-    }
-    match value {
-        Value::Array(elements) => elements.iter_mut().for_each(|element| rewrite_uids(element, successors)),
-        Value::Object(fields) => fields.values_mut().for_each(|field| rewrite_uids(field, successors)),
-        Value::String(text) => successors.get(&**text).into_iter().flatten().for_each(|uid| text.clone_from(uid)),
-        _ => {}
-    }
 }

@@ -243,12 +243,8 @@ pub fn check_update(
     if *resource == resource::SERVICES {
         service::settle(&shown, &mut new);
     }
-    if *resource == resource::PERSISTENT_VOLUME_CLAIMS
-        && let (Some(class), Some(Value::Object(spec))) =
-            (shown.get("spec").and_then(|spec| spec.get("storageClassName")), new.get_mut("spec"))
-    {
-        // A manifest that names no class stays valid after its claim has got the default one.
-        spec.entry("storageClassName").or_insert_with(|| class.clone());
+    if *resource == resource::PERSISTENT_VOLUME_CLAIMS {
+        crate::copies::keep_class(&shown, &mut new);
     }
     keep_if_equal(resource, &shown, &mut new);
     let mut problems = validate::update(resource, &shown, &new);

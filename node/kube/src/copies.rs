@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use skein_values::copies::{
     ANY_SITE, CLASS, COUNT_PARAMETER, DEFAULT_COUNT, MAX_BYTES, MAX_COUNT, NODES_ANNOTATION, PROVISIONER,
     SITES_PARAMETER, STALE_ANNOTATION,
 };
 use skein_values::kind;
+use skein_values::volumes::FORMER_CLASS_ANNOTATION;
 
 use crate::check;
 use crate::quantity::Quantity;
@@ -107,6 +108,16 @@ impl<'a> Claim<'a> {
         problems
     }
 
+    /// The warning for one that pods on several nodes are meant to share.
+    #[must_use]
+    pub fn warning_of_sharing(&self) -> Option<String> {
+        let modes = self.value["spec"]["accessModes"].as_array()?;
+        let mode = modes.iter().filter_map(Value::as_str).find(|mode| mode.ends_with("Many"))?;
+        Some(format!(
+            "{mode}: a replicated volume is mounted on one node at a time, so all its pods run there and move together"
+        ))
+    }
+
     fn path(&self, field: &str) -> String {
         format!("{}{field}", self.prefix)
     }
@@ -117,13 +128,6 @@ impl<'a> Claim<'a> {
 
     fn check_volume(&self, problems: &mut Vec<Problem>) {
         let spec = &self.value["spec"];
-        for mode in spec["accessModes"].as_array().into_iter().flatten() {
-            if matches!(mode.as_str(), Some("ReadWriteMany" | "ReadOnlyMany")) {
-                let why = "a replicated volume is mounted on one node at a time; use ReadWriteOnce, or an nfs volume for files that \
-                           pods on several nodes share";
-                problems.push(Problem::invalid(self.path("spec.accessModes"), mode, why));
-            }
-        }
         if spec["volumeMode"] == "Block" {
             let why = "a replicated volume is a file system; leave out volumeMode, and mount it with volumeMounts";
             problems.push(Problem::invalid(self.path("spec.volumeMode"), &spec["volumeMode"], why));
@@ -190,6 +194,22 @@ fn is_node_list(text: &str) -> bool {
 fn is_node_at_epoch(text: &str) -> bool {
     text.split_once('@')
         .is_some_and(|(node, epoch)| check::dns_subdomain(node).is_none() && epoch.parse::<u64>().is_ok())
+}
+
+/// Lets a claim's manifest stay valid if it names no class, or the one that the claim had before its conversion.
+pub(crate) fn keep_class(old: &Map<String, Value>, new: &mut Map<String, Value>) {
+    let Some(class) = old.get("spec").and_then(|spec| spec.get("storageClassName")) else { return };
+    let former = old.get("metadata").map(|metadata| &metadata["annotations"][FORMER_CLASS_ANNOTATION]);
+    let former = former.filter(|former| former.is_string());
+    if let Some(Value::Object(spec)) = new.get_mut("spec")
+        && spec.get("storageClassName").is_none_or(|named| Some(named) == former)
+    {
+        spec.insert("storageClassName".to_owned(), class.clone());
+    }
+    // A replacement by that manifest must not end this.
+    if let (Some(former), Some(metadata)) = (former, new.get_mut("metadata")) {
+        metadata["annotations"][FORMER_CLASS_ANNOTATION] = former.clone();
+    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,9 @@ pub const WAITS_FOR_DEPENDENCY: &str = "WaitingForDependency";
 pub const WAITS_FOR_DEVICE: &str = "WaitingForDevice";
 /// The reason of a container for which one of the engine's volumes is being copied.
 pub const IMPORTING: &str = "Importing";
-/// The reason of a container for which that cannot be done.
+/// The reason of a container whose claims get a snapshot before it starts.
+pub const TAKING_SNAPSHOT: &str = "TakingSnapshot";
+/// The reason of a container whose import cannot be done.
 pub const IMPORT_REFUSED: &str = "ImportRefused";
 /// Kubernetes' message for a host port conflict.
 pub const NO_FREE_PORTS: &str = "node(s) didn't have free ports for the requested pod ports";
@@ -86,7 +88,7 @@ pub fn of_container(pod: &str, container: &ContainerStatus) -> Option<Cause> {
         "CrashLoopBackOff" => (BACK_OFF, backs_off(pod, &container.name, container.last.as_ref())),
         WAITS_FOR_DEPENDENCY => (WAITS_FOR_DEPENDENCY, message.clone()),
         WAITS_FOR_DEVICE => (WAITS_FOR_DEVICE, message.clone()),
-        IMPORTING => return None,
+        IMPORTING | TAKING_SNAPSHOT => return None,
         other => ("Failed", not_started(other, message)),
     };
     Some(Cause::new(reason, message))

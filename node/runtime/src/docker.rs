@@ -21,6 +21,7 @@ mod installed;
 mod kill;
 mod logs;
 mod messages;
+mod mounts;
 mod name_files;
 mod nfs;
 mod pause;
@@ -35,7 +36,6 @@ mod usage;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -43,7 +43,7 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
-use bollard::models::{ContainerInspectResponse, Mount, MountBindOptions, MountBindOptionsPropagationEnum, MountType};
+use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{
     CreateContainerOptions, InspectContainerOptions, ListContainersOptions, RemoveContainerOptions,
     StartContainerOptions, StopContainerOptions,
@@ -51,8 +51,8 @@ use bollard::query_parameters::{
 use futures::{StreamExt as _, stream};
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{
-    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, NOT_PROBED, ProbeAction, Propagation,
-    PullPolicy, RuntimeEvent, VolumeLocation,
+    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, NOT_PROBED, ProbeAction, PullPolicy,
+    RuntimeEvent,
 };
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -98,6 +98,7 @@ pub(super) struct DockerEngine {
     name_files: name_files::NameFiles,
     /// Set once the daemon shares images with its peers.
     pub(super) shared: OnceLock<Arc<skein_images::Images>>,
+    pub(super) gate: OnceLock<Arc<dyn super::StartGate>>,
     /// The pids of the pod sandboxes.
     sandboxes: Mutex<BTreeMap<ContainerRef, i64>>,
     /// Held while importing the pause image.
@@ -127,6 +128,7 @@ impl DockerEngine {
             message_files: termination::MessageFiles::new(&config.data_dir),
             name_files: name_files::NameFiles::new(&config.data_dir),
             shared: OnceLock::new(),
+            gate: OnceLock::new(),
             sandboxes: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
             is_rootless: AtomicBool::new(false),
@@ -257,6 +259,7 @@ impl DockerEngine {
             body.user = security.group.map(|group| container::with_group(&of_image, group));
         }
         if let Some(host) = body.host_config.as_mut().filter(|_| !spec.mounts.is_empty()) {
+            Box::pin(self.pass_gate(docker, spec, &source)).await?;
             let mut mounts = self.mounts(spec).await?;
             Box::pin(self.filler.prepare(docker, spec, &source, &mut mounts)).await?;
             host.mounts = Some(mounts);
@@ -291,31 +294,6 @@ impl DockerEngine {
         let mounts = spec.mounts.clone();
         let label = spawn_blocking(move || folders::label(volumes.data_dir(), &mounts));
         label.await.map_err(|error| StartError::create(error.to_string()))
-    }
-
-    /// Resolves mount sources without blocking other tasks.
-    async fn mounts(&self, spec: &ContainerSpec) -> Result<Vec<Mount>, StartError> {
-        let (volumes, uid, mounts) = (Arc::clone(&self.volumes), Arc::clone(&spec.id.uid), spec.mounts.clone());
-        let sources = spawn_blocking(move || -> Result<Vec<PathBuf>, String> {
-            mounts.iter().map(|mount| volumes.source(&uid, mount)).collect()
-        });
-        let sources = sources.await.map_err(|error| StartError::create(error.to_string()))?;
-        let mount = |(mount, source): (&skein_model::runtime::Mount, PathBuf)| {
-            let source = source.into_os_string().into_string();
-            let source = source.map_err(|_| StartError::create("a volume's path is not valid UTF-8"))?;
-            if let VolumeLocation::Nfs(export) = &mount.place {
-                return nfs::mount(export, &source, &mount.path, mount.read_only).map_err(StartError::configure);
-            }
-            Ok(Mount {
-                typ: Some(MountType::BIND),
-                source: Some(source),
-                target: Some(mount.path.clone()),
-                read_only: Some(mount.read_only),
-                bind_options: propagation(mount.propagation),
-                ..Mount::default()
-            })
-        };
-        spec.mounts.iter().zip(sources.map_err(StartError::create)?).map(mount).collect()
     }
 
     /// The engine's id of the existing container of that name, if it is the intended one.
@@ -576,14 +554,4 @@ async fn remove(docker: &Docker, engine_id: &str) -> Result<(), String> {
         Err(error) if !messages::is_missing(&error) => Err(messages::of(&error)),
         _ => Ok(()),
     }
-}
-
-/// The engine's options for mount propagation; `None`: no propagation.
-fn propagation(asked: Propagation) -> Option<MountBindOptions> {
-    let propagation = match asked {
-        Propagation::None => return None,
-        Propagation::FromHost => MountBindOptionsPropagationEnum::RSLAVE,
-        Propagation::BothWays => MountBindOptionsPropagationEnum::RSHARED,
-    };
-    Some(MountBindOptions { propagation: Some(propagation), ..MountBindOptions::default() })
 }

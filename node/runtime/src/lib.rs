@@ -10,6 +10,7 @@ mod docker;
 mod engine;
 mod executable_image;
 mod fitness;
+mod gate;
 mod ledger;
 mod links;
 mod logout;
@@ -46,6 +47,7 @@ pub use self::boot::since_boot;
 pub use self::dispatch::ACTION_QUEUE_LIMIT;
 pub use self::docker::{DockerClient, DockerHostError, FolderId, ListedContainer, Suspect};
 pub use self::executable_image::image_from_executable;
+pub use self::gate::StartGate;
 pub use self::links::LinkRequest;
 pub use self::logs::{LogError, LogOptions, LogStream};
 pub use self::pausing::Paused;
@@ -432,6 +434,13 @@ impl RuntimeHandle {
     pub fn share_images(&self, images: Arc<skein_images::Images>) {
         if let Backend::Docker(engine) = &self.backend {
             engine.shared.get_or_init(|| images);
+        }
+    }
+
+    /// From now on containers that may write to claims start only with the consent of `gate`. Only the first call counts.
+    pub fn gate_starts(&self, gate: Arc<dyn StartGate>) {
+        if let Backend::Docker(engine) = &self.backend {
+            engine.gate.get_or_init(|| gate);
         }
     }
 

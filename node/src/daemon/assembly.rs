@@ -259,6 +259,7 @@ fn start_services(
         outbound: Outbound::default(),
         has_state: AtomicBool::default(),
     });
+    runtime.gate_starts(Arc::new(claims::snapshots::Gate(Arc::downgrade(&daemon))));
     let admission = AdmissionService {
         cluster,
         core: handle.clone(),

@@ -12,8 +12,12 @@ use tracing::warn;
 use super::backend::Daemon;
 use crate::core_handle::CoreHandle;
 
+mod conversion;
 mod revival;
+pub(super) mod snapshots;
+mod transfers;
 pub(super) mod trash;
+mod usage;
 
 /// The retry delay while the node cannot report its disk size yet.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
@@ -29,6 +33,8 @@ pub(crate) struct Claims {
     pub(super) trash_faults: watch::Sender<Vec<String>>,
     /// The folders here that their claims do not use, for the status.
     pub(super) second_folders: watch::Sender<Vec<SecondFolder>>,
+    transfers: transfers::Transfers,
+    snapshots: snapshots::Attempts,
 }
 
 impl Claims {
@@ -38,6 +44,8 @@ impl Claims {
             expected: Notify::new(),
             trash_faults: watch::Sender::default(),
             second_folders: watch::Sender::default(),
+            transfers: transfers::Transfers::default(),
+            snapshots: snapshots::Attempts::default(),
         }
     }
 }
@@ -63,7 +71,9 @@ impl Warnings {
 /// Manages pod storage until the node stops.
 pub(super) async fn run(daemon: Arc<Daemon>) {
     let capacity = report_capacity(daemon.claims.data_dir.clone(), daemon.core.clone());
-    tokio::join!(capacity, super::folders::run(&daemon), daemon.sweep_trash());
+    let (parent, names) = (conversion::parent_of(&daemon.claims.data_dir, false), daemon.folder_names());
+    tokio::task::spawn_blocking(move || transfers::Staged::clear(&parent, names));
+    tokio::join!(capacity, super::folders::run(&daemon), daemon.sweep_trash(), daemon.note_earlier_starts());
 }
 
 /// Reports the node's ephemeral storage once: as with a kubelet it is the size of the disk that has the pods' volumes.

@@ -45,6 +45,7 @@ impl Streams {
                 Some(StreamKind::Session) => self.sessions.serve(stream).await,
                 Some(StreamKind::Usage) => usage::peers::serve(&*self.daemon, stream).await,
                 Some(StreamKind::ClaimData) => Box::pin(self.daemon.serve_trash(stream)).await,
+                Some(StreamKind::ClaimUse) => Box::pin(self.daemon.serve_claim_use(stream)).await,
                 Some(StreamKind::Clock) => super::peer_clocks::serve(stream).await,
                 Some(StreamKind::Sync) => Box::pin(self.daemon.serve_sync(stream)).await,
                 Some(StreamKind::Graphs) => Box::pin(self.daemon.serve_graphs(stream)).await,

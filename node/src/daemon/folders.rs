@@ -49,6 +49,7 @@ async fn watch(daemon: &Daemon) {
     let (mut warnings, mut eager_until) = (Warnings::default(), Instant::now());
     let mut known = Known::default();
     loop {
+        daemon.stop_needless_transfers().await;
         let returned = daemon.return_data(&mut warnings).await;
         let Ok(folders) = daemon.ask(|node, _| node.own_folders()).await else { return };
         let mut sightings = Vec::new();

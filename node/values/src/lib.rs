@@ -2,6 +2,7 @@
 //! knowledge of whole objects.
 
 pub mod allocation;
+pub mod compose;
 pub mod copies;
 pub mod devices;
 pub mod dns;
@@ -18,3 +19,4 @@ pub mod start_after;
 pub mod storage;
 pub mod time;
 pub mod url;
+pub mod volumes;

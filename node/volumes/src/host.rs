@@ -28,7 +28,7 @@ use crate::view::{self, View};
 use crate::{files, fuse, keeper, receiver, worker};
 
 mod damage;
-mod filesystem;
+pub(crate) mod filesystem;
 
 pub use damage::Salvage;
 
@@ -342,15 +342,7 @@ impl Host {
                 filesystem::format(&import.path()).and_then(|()| import.sum_from_disk())?;
                 import.finish()
             }
-            Content::Served(source) => {
-                let mut view = self.freeze(&source)?;
-                view.resume()?;
-                let mut import = self.import(id, name, view.bytes())?;
-                let written: Vec<u32> =
-                    (0..).zip(view.stamps()).filter(|(_, stamp)| **stamp != 0).map(|(at, _)| at).collect();
-                written.into_iter().try_for_each(|extent| import.write(extent, &view.read(extent)?))?;
-                import.finish()
-            }
+            Content::Served(source) => self.clone_served(id, name, &source, &|| true),
             Content::Snapshot(source, peers) => {
                 let mirror = Mirror::new(Store::open_beside(&self.copy(&source))?, self.secret);
                 if mirror.store.header().state != crate::State::Complete {
@@ -363,6 +355,24 @@ impl Host {
                 import.finish()
             }
         }
+    }
+
+    /// Makes a first copy of the volume `source`, which is served here, as it is now. It gives up once `goes_on` says no. Slow.
+    ///
+    /// # Errors
+    /// As [`Host::create`].
+    pub fn clone_served(&self, id: &str, name: &str, source: &str, goes_on: &dyn Fn() -> bool) -> io::Result<()> {
+        let mut view = self.freeze(source)?;
+        view.resume()?;
+        let mut import = self.import(id, name, view.bytes())?;
+        let written: Vec<u32> = (0..).zip(view.stamps()).filter(|(_, stamp)| **stamp != 0).map(|(at, _)| at).collect();
+        for extent in written {
+            if !goes_on() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            import.write(extent, &view.read(extent)?)?;
+        }
+        import.finish()
     }
 
     /// Begins a volume's first copy, for the caller to fill. `name` names its claim.
@@ -436,6 +446,10 @@ impl Host {
             self.clear(&id)?;
         }
         Ok(remove_tree(&self.run, Reason::Scratch)?)
+    }
+
+    pub(crate) fn secret(&self) -> Key {
+        self.secret
     }
 
     fn copy(&self, id: &str) -> PathBuf {

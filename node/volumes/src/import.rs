@@ -49,6 +49,11 @@ impl Import {
         Ok(import)
     }
 
+    /// Its directory until it is finished.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// The file with its content.
     pub(crate) fn path(&self) -> PathBuf {
         self.dir.join(DATA)

@@ -16,6 +16,7 @@ mod frozen;
 mod fuse;
 mod health;
 mod host;
+mod image;
 mod import;
 mod keeper;
 mod link;
@@ -36,6 +37,7 @@ mod worker;
 
 pub use health::{Health, Scrub};
 pub use host::{COPIES as COPIES_FOLDER, Content, Host, Observation, Salvage, Serving, SetAside};
+pub use image::Visit;
 pub use import::{Import, make_first_copy};
 pub use orders::{LinkState, LinkStatus, Peer, Service};
 pub use store::{Header, State};

@@ -142,6 +142,7 @@ fn shown(step: Step, namespace: &str) -> Result<Value, Refusal> {
             let selector = format!("{WORKLOAD}%20in%20({})", workloads.join(","));
             json!({"action": "wait", "path": format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}")})
         }
+        Step::Convert(..) => return Err(Refusal(vec!["only skein compose up can convert a volume".to_owned()])),
         Step::Import(_, volume) => return Err(Refusal(vec![format!("only skein compose up can import {volume}")])),
     })
 }

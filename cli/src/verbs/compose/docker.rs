@@ -66,13 +66,18 @@ struct NetworkSettings {
 
 impl From<Inspected> for DockerContainer {
     fn from(found: Inspected) -> Self {
-        let written = found.mounts.into_iter().flatten().filter(|mount| mount.is_written && mount.source.is_absolute());
+        let mounts = found.mounts.into_iter().flatten().filter(|mount| mount.source.is_absolute());
+        let (written, read): (Vec<Mount>, Vec<Mount>) = mounts.partition(|mount| mount.is_written);
+        let mut labels = found.config.labels.unwrap_or_default();
+        let is_of_service = labels.get("com.docker.compose.oneoff").is_some_and(|one_off| one_off == "False");
         DockerContainer {
             name: found.name.trim_start_matches('/').to_owned(),
-            project: found.config.labels.and_then(|mut labels| labels.remove("com.docker.compose.project")),
+            project: labels.remove("com.docker.compose.project"),
+            service: labels.remove("com.docker.compose.service").filter(|_| is_of_service),
             is_running: found.state.running,
             returns: found.host_config.restart_policy.name == "always",
-            written: written.map(|mount| mount.source).collect(),
+            written: written.into_iter().map(|mount| mount.source).collect(),
+            read: read.into_iter().map(|mount| mount.source).collect(),
             networks: found.network_settings.networks.into_iter().flat_map(BTreeMap::into_keys).collect(),
         }
     }

@@ -35,6 +35,16 @@ impl Computer {
     }
 }
 
+/// Fails if a service that was told to end may still write to its data, on a machine that is away.
+fn unconfirmed(away: &[(String, String)]) -> Result<(), Failure> {
+    let places = Vec::from_iter(away.iter().map(|(service, machine)| format!("{service} on {machine}"))).join(" and ");
+    if away.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!("{places} may still run: that machine cannot be reached"))
+        .next("it ends as soon as the machine is back; skein status shows when that is"))
+}
+
 impl Typed<'_> {
     async fn computer(&self) -> Result<Computer, Failure> {
         let unknown = || Record { project: self.name.clone(), ..Record::default() };
@@ -95,8 +105,20 @@ impl Typed<'_> {
         if services.is_empty() {
             return Ok(());
         }
-        let planned = plan::stop(&self.cluster, &services)?;
-        self.end(&services, &planned, which.timeout).await
+        self.stop_services(&services, which.timeout).await
+    }
+
+    /// Stops the services of all profiles.
+    pub(super) async fn stop_all(&mut self) -> Result<(), Failure> {
+        let services = plan::select(&self.cluster, Known::Name, &[], Along::Nothing)?;
+        if services.is_empty() { Ok(()) } else { self.stop_services(&services, None).await }
+    }
+
+    async fn stop_services(&mut self, services: &[String], timeout: Option<u32>) -> Result<(), Failure> {
+        let planned = plan::stop(&self.cluster, services)?;
+        let away = progress::out_of_reach(&self.cluster, &plan::ended_workloads(&planned));
+        self.end(services, &planned, timeout).await?;
+        unconfirmed(&away)
     }
 
     /// `start`, and with `restarts` `restart`. With `wait` the services must become healthy.
@@ -118,6 +140,9 @@ impl Typed<'_> {
         let planned = plan::start(&self.cluster, &services, restarts, &computer.here(self.options, &containers));
         let planned = planned.map_err(|problems| refusal(&problems))?;
         planned.warnings.iter().for_each(warn);
+        if computer.machine.is_some() && computer.machine == computer.record.home {
+            super::migrate::warn_of_changed_originals(&self.cluster);
+        }
         let ending = if restarts { services.clone() } else { self.ended(&services)? };
         self.end(&ending, &planned.ending, which.timeout).await?;
         steps::run(self.client, &mut self.cluster, &planned.starting).await?;
@@ -130,6 +155,7 @@ impl Typed<'_> {
             return self.stop(&Ending { timeout: Some(0), services: flags.services.clone() }).await;
         }
         let services = self.select(&flags.services, Along::Nothing)?;
+        self.warn_of_edits(&services).await;
         inside::signal(self.client, &self.cluster, &services, &flags.signal).await
     }
 
@@ -163,7 +189,9 @@ impl Typed<'_> {
         // Only the files tell which images were built.
         let project = flags.rmi.as_ref().map(|_| load(self.options, &request.services)).transpose()?;
         planned.notes.iter().for_each(note);
+        let away = progress::out_of_reach(&self.cluster, &plan::ended_workloads(&planned.steps));
         steps::end(self.client, &mut self.cluster, &planned.steps, flags.which.timeout).await?;
+        unconfirmed(&away)?;
         let Some(project) = project else { return Ok(()) };
         images::remove(self.client, &project, &request.services, flags.rmi.as_deref() == Some("all")).await
     }

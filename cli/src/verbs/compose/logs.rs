@@ -130,6 +130,10 @@ fn print_sorted(lines: &mut Vec<(String, String)>) -> Result<(), Failure> {
 pub(super) async fn logs(client: &Client, cluster: &mut Cluster, flags: &LogsFlags) -> Result<(), Failure> {
     let (mut logs, mut lines, mut bytes) = (BTreeMap::<String, Log>::new(), Vec::new(), 0);
     let mut present = BTreeMap::<String, Vec<String>>::new();
+    let containers = progress::services(cluster, &flags.services)?.into_iter().flat_map(|service| service.containers);
+    for lost in containers.filter(|one| one.state == Stage::Unknown) {
+        warn(format!("the log of {} is left out: its machine {} cannot be reached", lost.name, lost.machine));
+    }
     for (container, mut log) in started(cluster, flags)?.0 {
         match client.text(&log.query(flags, false)).await {
             Ok(text) => {

@@ -6,6 +6,7 @@ use serde_json::Value;
 use skein_compose::plan::{self, Step};
 use skein_compose::progress::{self, Stage};
 use skein_compose::{Cluster, path_of};
+use skein_values::volumes::ConvertRequest;
 use tokio::time::{Instant, sleep};
 
 use super::{note, refresh, warn};
@@ -31,6 +32,17 @@ pub(super) async fn run(client: &Client, cluster: &mut Cluster, steps: &[Step]) 
             Step::Delete(object) => delete(client, object).await?,
             Step::AwaitEnd(names) => during("waiting for containers to end", await_end(client, cluster, names)).await?,
             Step::Import(pod, volume) => Box::pin(import(client, pod, volume)).await?,
+            Step::Convert(claim, class) => {
+                let name: String = claim["metadata"]["name"].as_str().into_iter().collect();
+                note(format!("The volume {name} gets the class {class}."));
+                let request = ConvertRequest {
+                    namespace: cluster.namespace.clone(),
+                    name,
+                    class: class.clone(),
+                    ..Default::default()
+                };
+                Box::pin(crate::verbs::volume::convert::convert(client, request)).await?;
+            }
         }
         if let Some(line) = step.told().filter(|_| !step.is_followed_up_in(steps)) {
             note(line);
@@ -93,7 +105,15 @@ async fn await_end(client: &Client, cluster: &mut Cluster, workloads: &[String])
     }
 }
 
-/// Deletes a pod, and waits until it is gone.
+/// Deletes objects, and waits until they are gone.
+pub(super) async fn remove_all(client: &Client, objects: &[Value]) -> Result<(), Failure> {
+    for object in objects {
+        remove(client, object).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a pod or a claim, and waits until it is gone.
 async fn remove(client: &Client, pod: &Value) -> Result<(), Failure> {
     let (begun, path) = (Instant::now(), path_of(pod));
     delete(client, pod).await?;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use skein_compose::plan::{self, OldVolumes, Request, Up};
 use skein_compose::progress::{self, Service, Stage};
-use skein_compose::{Cluster, Project, path_of};
+use skein_compose::{Cluster, Options, Project, familiar, path_of};
 use skein_web::status::Status;
 use tokio::time::{Instant, sleep};
 
@@ -43,7 +43,8 @@ pub(super) enum Shown {
 ///
 /// # Errors
 /// When the project is refused, or a service does not come up.
-pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags, shown: Shown) -> Result<(), Failure> {
+pub(super) async fn up(client: &Client, options: &Options, flags: &UpFlags, shown: Shown) -> Result<(), Failure> {
+    let project = &super::load_to_deploy(client, options, &flags.creating.services).await?;
     let status = status::read(client).await?;
     let judge = flags.exit_code_from.as_deref();
     if let Some(name) = judge.filter(|name| !project.select(&flags.creating.services, false).contains(*name)) {
@@ -159,7 +160,7 @@ pub(super) fn request(machine: Option<String>) -> Result<Request, Failure> {
 }
 
 /// Whether a program of this computer has a port.
-fn listens(address: &str, port: u16, protocol: &str) -> bool {
+pub(super) fn listens(address: &str, port: u16, protocol: &str) -> bool {
     let error = match protocol {
         "TCP" => TcpListener::bind((address, port)).err(),
         "UDP" => UdpSocket::bind((address, port)).err(),
@@ -168,17 +169,15 @@ fn listens(address: &str, port: u16, protocol: &str) -> bool {
     error.is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// Makes the cluster as the files say. All that can be refused is refused before the first service changes.
-pub(super) async fn deploy(
-    client: &Client,
+/// Adds the flags to a request, and what this computer's Docker has.
+pub(super) async fn complete(
     project: &Project,
     flags: &Deploying,
     request: Request,
-) -> Result<(Cluster, Up), Failure> {
-    let begun = Instant::now();
-    let mut cluster = read(client, &project.name).await?;
-    let record = cluster.record(&project.name)?;
-    let mut request = Request {
+    cluster: &Cluster,
+) -> Result<Request, Failure> {
+    let is_new = cluster.record(&project.name)?.is_none();
+    Ok(Request {
         no_deps: flags.no_deps,
         home: flags.home.clone(),
         adopt: flags.adopt,
@@ -190,33 +189,83 @@ pub(super) async fn deploy(
             (_, true) => OldVolumes::Leave,
             _ => OldVolumes::Ask,
         },
-        docker_volumes: images::docker_volumes(project, flags.import_volumes, record.is_none()).await?,
+        docker_volumes: images::docker_volumes(project, flags.import_volumes, is_new).await?,
         docker_containers: docker::containers().await.map_err(|error| image::no_docker(&error))?,
         shared: flags.share_path.clone(),
         ..request
-    };
-    // What the files alone rule out is refused before a long build.
-    plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
+    })
+}
+
+/// Pulls and builds, and adds to a request what the images are.
+pub(super) async fn with_images(
+    client: &Client,
+    project: &Project,
+    flags: &Deploying,
+    mut request: Request,
+    cluster: &Cluster,
+) -> Result<Request, Failure> {
+    let record = cluster.record(&project.name)?;
     let chosen = project.images(&project.select(&request.services, !request.no_deps));
     request.images = Box::pin(images::provide(client, &chosen, flags, record.as_ref())).await?;
     request.pulled = Box::pin(programs::pulled(client, request.images.keys())).await;
     let may_pull = flags.pull.as_deref() != Some("never");
-    request.programs = Box::pin(programs::current(client, &cluster, &chosen, may_pull)).await?;
+    request.programs = Box::pin(programs::current(client, cluster, &chosen, may_pull)).await?;
     let mut known = request.images.clone();
     known.extend(request.programs.iter().filter_map(|(name, program)| Some((name.clone(), program.clone()?))));
     request.declared = Box::pin(images::declared(client, &chosen, &known, record.as_ref())).await;
+    Ok(request)
+}
+
+/// Makes the cluster as the files say. All that can be refused is refused before the first service changes.
+pub(super) async fn deploy(
+    client: &Client,
+    project: &Project,
+    flags: &Deploying,
+    request: Request,
+) -> Result<(Cluster, Up), Failure> {
+    let begun = Instant::now();
+    let mut cluster = read(client, &project.name).await?;
+    let request = complete(project, flags, request, &cluster).await?;
+    // What the files alone rule out is refused before a long build.
+    plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
+    let mut request = Box::pin(with_images(client, project, flags, request, &cluster)).await?;
     if begun.elapsed() > FRESH_FOR {
         cluster = read(client, &project.name).await?;
         request.docker_containers = docker::containers().await.map_err(|error| image::no_docker(&error))?;
     }
     let planned = plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
     planned.translation.warnings.iter().for_each(warn);
+    warn_of_data(client, project, &cluster, &request, &planned).await?;
     try_out(client, &planned).await?;
     steps::run(client, &mut cluster, &planned.steps).await?;
     Ok((cluster, planned))
 }
 
-async fn try_out(client: &Client, planned: &Up) -> Result<(), Failure> {
+/// Says which edits of moved folders no service sees, and which updates no undo will take back with their data.
+async fn warn_of_data(
+    client: &Client,
+    project: &Project,
+    cluster: &Cluster,
+    request: &Request,
+    planned: &Up,
+) -> Result<(), Failure> {
+    let Some(record) = cluster.record(&project.name)? else { return Ok(()) };
+    if request.machine.is_some() && request.machine == record.home {
+        super::migrate::warn_of_changed_originals(cluster);
+    }
+    let has_moved = |name: &str| {
+        let name = familiar(name);
+        record.programs.get(&name) != request.programs.get(&name).and_then(Option::as_ref)
+    };
+    let claims = plan::updated_claims(cluster, &planned.steps, &has_moved);
+    if !claims.is_empty() {
+        let used = crate::verbs::volume::convert::usage(client, &cluster.namespace, "").await?.items;
+        used.iter().filter(|one| claims.contains(&one.name.as_str())).filter_map(|one| one.warning()).for_each(warn);
+    }
+    Ok(())
+}
+
+pub(super) async fn try_out(client: &Client, planned: &Up) -> Result<(), Failure> {
     if let Some(namespace) = &planned.namespace
         && matches!(client.get(&path_of(namespace)).await, Err(ClientError::Refused { code: 404, .. }))
     {
@@ -295,7 +344,7 @@ fn lines(services: &[Service]) -> Vec<String> {
 }
 
 /// The addresses to open, and what would survive.
-fn tell(cluster: &Cluster, project: &str, machine: &str) -> Result<(), Failure> {
+pub(super) fn tell(cluster: &Cluster, project: &str, machine: &str) -> Result<(), Failure> {
     let mut table = Table::new(&["SERVICE", "ADDRESS"]);
     table.rows = progress::addresses(cluster, machine).into_iter().map(Vec::from).collect();
     let mut all = if table.rows.is_empty() { Vec::new() } else { table.lines() };

@@ -30,6 +30,10 @@ struct Row {
     /// Those with all of its data, the primary first. Empty if the user may not list PersistentVolumes.
     machines: Vec<String>,
     used_by: Vec<String>,
+    /// The room that its data takes on one machine, if that has answered.
+    used_bytes: Option<u64>,
+    /// When a backup last had it, in milliseconds since the Unix epoch.
+    backed_up_ms: Option<u64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -144,6 +148,14 @@ pub(crate) async fn list(client: Client, flags: ListFlags) -> Result<(), Failure
         volumes => volumes?,
     };
     let mut rows: Vec<Row> = claims.iter().map(|claim| claim_row(claim, &volumes, &pods)).collect();
+    let used = super::convert::usage(&client, namespace.unwrap_or(""), "").await?;
+    crate::verbs::history::warn(&used.warnings);
+    for row in &mut rows {
+        if let Some(found) = used.items.iter().find(|it| it.namespace == row.namespace && it.name == row.name) {
+            row.used_bytes = found.used_bytes;
+            row.backed_up_ms = found.backed_up_ms;
+        }
+    }
     if namespace.is_none() {
         rows.extend(volumes.iter().filter(|volume| volume.status.phase != "Bound").map(volume_row));
     }
@@ -178,6 +190,7 @@ fn claim_row(claim: &Object, volumes: &[Object], pods: &[Object]) -> Row {
         state: state(claim),
         machines: volume.map_or_else(Vec::new, machines),
         used_by: pods.iter().filter(uses).map(|pod| pod.metadata.name.clone()).collect(),
+        ..Row::default()
     }
 }
 
@@ -211,10 +224,14 @@ fn machines(volume: &Object) -> Vec<String> {
 }
 
 fn table(rows: Vec<Row>) -> Table {
-    let mut table = Table::new(&["NAMESPACE", "NAME", "CLASS", "SIZE", "STATE", "MACHINES", "USED BY"]);
+    let mut table =
+        Table::new(&["NAMESPACE", "NAME", "CLASS", "SIZE", "USED", "STATE", "MACHINES", "BACKUP", "USED BY"]);
     for row in rows {
+        let used = row.used_bytes.map_or_else(String::new, |bytes| skein_backup::size(bytes).replace(' ', ""));
+        let backup = row.backed_up_ms.map_or_else(String::new, crate::verbs::history::ago);
+        let machines = row.machines.join(",");
         let cells =
-            [row.namespace, row.name, row.class, row.size, row.state, row.machines.join(","), row.used_by.join(",")];
+            [row.namespace, row.name, row.class, row.size, used, row.state, machines, backup, row.used_by.join(",")];
         table.rows.push(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).to_vec());
     }
     table

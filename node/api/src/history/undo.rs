@@ -7,6 +7,7 @@
 
 mod claims;
 mod confirm;
+pub(super) mod convert;
 mod prepare;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use skein_kube::admission::storable;
 use skein_kube::resource::{self, SERVICES};
 use skein_kube::status::Status;
 use skein_model::objects::volume_claim::trash::DISPLACED_ANNOTATION;
+use tokio::time::Instant;
 
 use self::prepare::Prepared;
 use super::requests::{RESTORING, Restoring, computer_of, send};
@@ -42,12 +44,15 @@ const CLAIMS_AT_ONCE: usize = 16;
 pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Undone, Status> {
     let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
     let request = serde_json::from_slice(body).map_err(|error| {
-        Status::bad_request(format!("an undo takes id, dryRun, partial and acceptStale, each if wanted: {error}"))
+        Status::bad_request(format!(
+            "an undo takes id, dryRun, partial, acceptStale and withData, each if wanted: {error}"
+        ))
     })?;
-    let session = Session::new(&hex::encode(random_bytes::<16>()?), &shell.backend.me());
-    let session = Session { computer: Some(computer_of(shell, call)), ..session };
-    let undo = Undo { shell: shell.clone(), call: call.another(Method::POST, "/", &Value::Null)?, request, session };
-    let work: BoxFuture<'static, _> = Box::pin(undo.run());
+    to_the_end(Box::pin(Undo::new(shell, call, request)?.run())).await
+}
+
+/// Rule 3.
+async fn to_the_end<T: Send + 'static>(work: BoxFuture<'static, Result<T, Status>>) -> Result<T, Status> {
     tokio::spawn(work).await.unwrap_or_else(|error| Err(Status::internal(&error.to_string())))
 }
 
@@ -59,24 +64,30 @@ struct Undo {
 }
 
 impl Undo {
+    fn new(shell: &Arc<Shell>, call: &Call, request: UndoRequest) -> Result<Self, Status> {
+        let session = Session::new(&hex::encode(random_bytes::<16>()?), &shell.backend.me());
+        let session = Session { computer: Some(computer_of(shell, call)), ..session };
+        Ok(Undo { shell: shell.clone(), call: call.another(Method::POST, "/", &Value::Null)?, request, session })
+    }
+
     async fn run(mut self) -> Result<Undone, Status> {
-        let mut prepared = Box::pin(self.prepare()).await?;
+        let (mut prepared, mut undone) = Box::pin(self.prepare()).await?;
         if !self.request.dry_run && !prepared.plan.terminating.is_empty() {
             self.await_deletions(&prepared.plan.terminating).await?;
-            prepared = Box::pin(self.prepare()).await?;
+            (prepared, undone) = Box::pin(self.prepare()).await?;
         }
-        if self.request.dry_run || !(prepared.undone.missing.is_empty() || self.request.partial) {
-            return Ok(prepared.undone);
+        if self.request.dry_run || !(undone.missing.is_empty() || self.request.partial) {
+            return Ok(undone);
         }
         let warnings = Box::pin(self.make_all(&prepared)).await.map_err(|status| {
-            let id = self.request.id.as_deref().unwrap_or(&prepared.undone.operation.id);
-            let again = format!("the undo is not complete. Remove the cause, and run skein undo {id}");
+            let id = self.request.id.as_deref().unwrap_or(&undone.operation.id);
+            let flag = if self.request.with_data { " --with-data" } else { "" };
+            let again = format!("the undo is not complete. Remove the cause, and run skein undo {id}{flag}");
             Status::new(status.code, "Invalid", format!("{}; {again}", status.message))
         })?;
-        let Prepared { plan, mut undone, .. } = prepared;
         undone.warnings.extend(warnings);
         undone.done = true;
-        Box::pin(self.confirm(&plan, &mut undone)).await?;
+        Box::pin(self.confirm(&prepared.plan, &mut undone)).await?;
         Ok(undone)
     }
 
@@ -87,10 +98,15 @@ impl Undo {
             |step: &Step, status: Status| Status { message: format!("{}: {}", step.name, status.message), ..status };
         let mut warnings = Vec::new();
         self.mark_displaced(plan).await?;
-        for steps in plan.steps.chunk_by(|a, b| a.name.is_claim() && b.name.is_claim()) {
-            let brings_claims = steps.iter().any(Step::brings_claim);
-            if brings_claims {
-                Box::pin(self.make_way(prepared)).await?;
+        // First, so that no earlier image starts on the later data.
+        Box::pin(self.make_way(prepared, Step::brings_snapshot)).await?;
+        let mut claims_to_come = plan.steps.iter().filter(|step| step.brings_claim()).count();
+        let are_alike =
+            |a: &Step, b: &Step| a.name.is_claim() && b.name.is_claim() && a.brings_snapshot() == b.brings_snapshot();
+        for steps in plan.steps.chunk_by(are_alike) {
+            let returns = |step: &Step| step.brings_claim() && !step.brings_snapshot();
+            if steps.iter().any(returns) {
+                Box::pin(self.make_way(prepared, returns)).await?;
             }
             for steps in steps.chunks(CLAIMS_AT_ONCE) {
                 let made: Vec<_> = steps.iter().map(|step| self.make(prepared, step)).collect();
@@ -98,16 +114,32 @@ impl Undo {
                     warnings.extend(made.map_err(|status| failed(step, status))?);
                 }
             }
-            if brings_claims {
-                for step in bare_pods {
-                    self.create_pod_again(prepared, step).await.map_err(|status| failed(step, status))?;
-                }
+            let brought = steps.iter().filter(|step| step.brings_claim()).count();
+            claims_to_come -= brought;
+            for step in bare_pods.iter().filter(|_| brought > 0 && claims_to_come == 0) {
+                self.create_pod_again(prepared, step).await.map_err(|status| failed(step, status))?;
             }
         }
         for step in plan.steps.iter().chain(bare_pods).filter(|step| step.action != Action::Delete) {
             self.link(plan, step).await.map_err(|status| failed(step, status))?;
         }
         Ok(warnings)
+    }
+
+    /// Deletes the Job that another replaces, and waits for its pods: both would write to the same files.
+    async fn end_job(&self, step: &Step, present: &ObjectKey) -> Result<(), Status> {
+        let options = json!({"propagationPolicy": "Foreground"});
+        if self.exists(present).await? {
+            self.send(step, Vec::new(), Method::DELETE, &step.path(), &options).await?;
+        }
+        let until = Instant::now() + claims::END_TIMEOUT;
+        while self.exists(present).await? {
+            if Instant::now() >= until {
+                return Err(Status::new(422, "Invalid", "the present one has not ended; skein status says why"));
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn create_pod_again(&self, prepared: &Prepared, step: &Step) -> Result<(), Status> {
@@ -168,6 +200,9 @@ impl Undo {
     async fn create(&self, prepared: &Prepared, step: &Step) -> Result<Option<String>, Status> {
         let plan = &prepared.plan;
         let (mut object, mut notes, mut warning) = (step.object(), prepared.notes(step), None);
+        if let Some(present) = step.replaces.as_ref().filter(|_| !step.name.is_claim()) {
+            self.end_job(step, present).await?;
+        }
         let built_in = resource::of_kind(&step.name.kind);
         if let Some(resource) = built_in {
             object = storable(resource, &object);
@@ -185,7 +220,7 @@ impl Undo {
             if self.exists(&new).await? {
                 return Err(Status::new(409, "Conflict", "another claim has just taken its name"));
             }
-            let revived = data.revive(claim_of(step), new, self.request.accept_stale).await;
+            let revived = data.revive(claim_of(step), new, self.request.accept_stale, step.data.clone()).await;
             notes.extend(revived.map_err(|error| Status::new(422, "Invalid", error.to_string()))?);
         }
         let (path, collection) = (step.path(), step.collection());

@@ -20,7 +20,7 @@ use crate::backend::Rendered;
 use crate::read::{self, object_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::shell::Shell;
-use crate::{copies, derived, limits, quotas, services};
+use crate::{copies, derived, limits, quotas, services, snapshots};
 
 /// An object after a write.
 #[derive(Debug)]
@@ -80,6 +80,7 @@ pub async fn update(
         return Err(Status::method_not_allowed(&format!("{} are reported, not written", resource.plural)));
     };
     warnings.extend(copies::admit(shell, target, Some(current), &new).await?);
+    warnings.extend(Box::pin(snapshots::warnings(shell, target, &current.value, &new)).await?);
     limits::admit(shell, target, Some(current), &mut new).await?;
     warnings.extend(configured::admit(shell, asked.call, target, Some(&*current.value), &mut new).await?);
     // Before the turn at the quotas, which a webhook that hangs must not hold.

@@ -35,6 +35,10 @@ pub struct DockerContainer {
     pub returns: bool,
     /// The paths of the host to which it may write.
     pub written: Vec<PathBuf>,
+    /// Those that it may only read.
+    pub read: Vec<PathBuf>,
+    /// Its service, if Docker Compose has made it for one and not for `run`.
+    pub service: Option<String>,
     /// The names of its networks.
     pub networks: Vec<String>,
 }

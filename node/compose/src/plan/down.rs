@@ -2,7 +2,7 @@
 //!
 //! 1. Folders of one name are everywhere, so only `-p` removes a project that was started from another folder.
 //! 2. Files that do not load stop the command. They cannot show whose project it is, nor which volumes they protect.
-//! 3. A volume is deleted only with `-v`, and never if it is `external`: in the files as they are now, or as they were at the last `up`.
+//! 3. A volume is deleted only with `-v`, and never if it was a folder or is `external`: in the files as they are now, or as they were at the last `up`.
 //!    Without `-p`, a named volume must also be in the files under that name, as with Docker. Services that share a pod go together,
 //!    but its volumes go only if all of them are meant.
 //! 4. Without `-p`, only the services of active profiles go, and those that the files no longer have only on request. What the others
@@ -107,7 +107,9 @@ impl Scope {
         };
         let declared = project.map_or_else(Vec::new, volumes_of);
         let is_it = |volume: &DeclaredVolume| volume.claim == claim.name || claim.volume.as_ref() == Some(&volume.name);
-        if claim.is_external || declared.iter().any(|volume| volume.is_external && is_it(volume)) {
+        if claim.path.is_some() {
+            return Some("it was a folder or a file of the host");
+        } else if claim.is_external || declared.iter().any(|volume| volume.is_external && is_it(volume)) {
             return Some("it is external");
         }
         let project = self.files()?;
@@ -164,6 +166,14 @@ pub fn down(
     let record = cluster.record(&request.project).map_err(|problem| vec![problem])?;
     let scope = Scope::of(options, files, record.as_ref(), request)?;
     plan(cluster, record.as_ref(), &scope, request).map_err(|problem| vec![problem])
+}
+
+/// Plans `down` for all of a project, whatever its files say.
+///
+/// # Errors
+/// As [`down`].
+pub fn down_whole(cluster: &Cluster, request: &DownRequest) -> Result<Down, Problem> {
+    plan(cluster, cluster.record(&request.project)?.as_ref(), &Scope::WholeProject(None), request)
 }
 
 fn plan(cluster: &Cluster, record: Option<&Record>, scope: &Scope, request: &DownRequest) -> Result<Down, Problem> {

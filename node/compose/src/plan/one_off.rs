@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{self, CLAIM, Cluster, annotation, is_workload, name_of, summary_of};
+use crate::cluster::{self, CLAIM, Cluster, RECORD, Record, annotation, is_workload, name_of, summary_of};
 use crate::json::{Json as _, without_nulls};
 use crate::names::{CONTAINER_NAME, ENGINE, HOSTNAME, ONE_OFF, POD, RUN, START_AFTER, VOLUME, WORKLOAD, hash, label};
 use crate::problem::Problem;
@@ -141,11 +141,17 @@ fn mount(spec: &mut Value, engine: &mut Value, cluster: &Cluster, run: &OneOff) 
         let is_meant = |one: &&Value| {
             one["kind"] == CLAIM && (name_of(one) == label(source) || annotation(one, VOLUME) == Some(source))
         };
+        let path = crate::files::join(&run.folder, source);
+        let folder = cluster.find("Secret", RECORD).and_then(Record::of).map(|record| record.folder);
+        let moved = folder.map_or_else(Vec::new, |folder| cluster.moved(&folder));
+        let moved = moved.iter().find_map(|it| Some((&it.claim, it.inner(&path)?))).filter(|_| long["type"] == "bind");
         let mut volume = if !target.starts_with('/') || source.starts_with('~') {
             return Err(wrong("write whole paths, as in /srv/backup:/backup".to_owned()));
+        } else if let Some((claim, _)) = &moved {
+            json!({"persistentVolumeClaim": {"claimName": claim}})
         } else if long["type"] == "bind" {
             run_here(spec, run).map_err(wrong)?;
-            json!({"hostPath": {"path": crate::files::join(&run.folder, source)}})
+            json!({"hostPath": {"path": path}})
         } else if source.is_empty() {
             json!({"emptyDir": {}})
         } else {
@@ -163,7 +169,8 @@ fn mount(spec: &mut Value, engine: &mut Value, cluster: &Cluster, run: &OneOff) 
         }
         let mounts = &mut spec["containers"][0]["volumeMounts"];
         *mounts = mounts.items().iter().filter(|one| one["mountPath"] != target).cloned().collect();
-        mounts.push(json!({"name": name, "mountPath": target, "readOnly": long["read_only"]}));
+        let inner = moved.map(|(_, inner)| inner).filter(|inner| !inner.as_os_str().is_empty());
+        mounts.push(json!({"name": name, "mountPath": target, "subPath": inner, "readOnly": long["read_only"]}));
         engine["fill"] = engine["fill"].texts().filter(|path| *path != target).collect();
         if long["type"] == "volume" && long["volume"]["nocopy"] != true {
             engine["fill"].push(target);

@@ -1,7 +1,7 @@
 //! `start` and `restart`. As in Docker, a service comes back as it was made, whatever the Compose file says by now, but sees its
 //! mounted files as they are. All that can fail is found before anything stops.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -66,10 +66,26 @@ pub fn start(cluster: &Cluster, services: &[String], restarts: bool, here: &Here
         let refusal = |why| format!("{} would not start again, so nothing was stopped: {why}", name_of(workload));
         problems.extend(room::obstacle(cluster, workload).map(refusal).map(Problem::plain));
     }
+    planned.warnings.extend(warning_of_other_folder(&chosen, here));
     if restarts {
         planned.ending = stop(cluster, services).map_err(|problem| vec![problem])?;
     }
     if problems.is_empty() { Ok(planned) } else { Err(problems) }
+}
+
+/// Docker keeps the path that was typed, so its containers follow a link such as `current` to a new release. These keep their folder.
+fn warning_of_other_folder(chosen: &[&Value], here: &Here) -> Option<Problem> {
+    let own = here.source().filter(|own| here.folder.as_ref().is_some_and(|folder| folder != own))?;
+    let has_files = |workload: &&&Value| {
+        let mut volumes = workload["spec"]["template"]["spec"]["volumes"].items().iter();
+        let is_inside =
+            |one: &Value| one["hostPath"]["path"].as_str().is_some_and(|it| Path::new(it).starts_with(&own));
+        !summary_of(workload).copies.is_empty() || volumes.any(is_inside)
+    };
+    let names = Vec::from_iter(chosen.iter().filter(has_files).flat_map(|one| summary_of(one).services)).join(", ");
+    let what =
+        format!("{names} keeps the files of {}; for those of this folder: skein compose up --adopt", own.display());
+    (!names.is_empty()).then(|| Problem::plain(what))
 }
 
 /// Brings back workloads that have no pods by then. `starting` names all that start with them.

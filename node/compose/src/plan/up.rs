@@ -50,6 +50,8 @@ pub struct DockerVolume {
 pub struct Request {
     /// The services that it names; none means all.
     pub services: Vec<String>,
+    /// Whether `migrate` asks.
+    pub is_migrating: bool,
     /// `--no-deps`.
     pub no_deps: bool,
     /// For `run`: the named service gets its volumes and its files, but no workload.
@@ -297,6 +299,10 @@ impl<'a> Planner<'a> {
     }
 
     fn check(&mut self, translation: &Translation, record: &Record, old: Option<&Record>) {
+        if record.migrating.is_some() && !self.request.is_migrating {
+            let what = "a migration of this project runs or was interrupted; to finish it: sudo skein compose migrate";
+            self.report.error(Problem::plain(what));
+        }
         for name in self.request.scale.keys().filter(|name| self.project.service(name).is_null()) {
             self.report.error(Problem::plain(format!("--scale: there is no active service {name}; check its name")));
         }

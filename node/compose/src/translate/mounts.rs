@@ -13,6 +13,7 @@ use crate::cluster::{CLAIM, annotation, name_of};
 use crate::copies::{Copied, Form, MAX_COPIED_BYTES, SINGLE, form_of, read_all};
 use crate::files::Entry;
 use crate::json::Json as _;
+use crate::moved::{Moved, is_of_system, note_beside};
 use crate::names::{self, EXTERNAL, VOLUME, label};
 use crate::plan::claims_of;
 
@@ -86,7 +87,7 @@ impl<'a> Translator<'a> {
                 }
                 "volume" => {
                     mounted["subPath"] = mount["volume"]["subpath"].clone();
-                    let volume = self.volume(pod, owner, mount);
+                    let volume = self.volume(pod, owner, mount, &mut mounted);
                     let is_own = volume.get("persistentVolumeClaim").or(volume.get("emptyDir")).is_some();
                     if is_own && mount["volume"]["nocopy"] != true && mounted["subPath"].is_null() {
                         engine["fill"].push(target);
@@ -97,9 +98,10 @@ impl<'a> Translator<'a> {
                     // A mount point cannot be made inside a ConfigMap.
                     let has_inner =
                         targets.iter().any(|other| other.starts_with(target) && *other != Path::new(target));
-                    let copy = if has_inner { None } else { self.copy(pod, name, mount, &mut mounted) };
+                    let has_moved = self.moved.iter().any(|it| it.inner(mount["source"].text().as_ref()).is_some());
+                    let copy = if has_inner || has_moved { None } else { self.copy(pod, name, mount, &mut mounted) };
                     mounted["mountPropagation"] = self.propagation(name, mount, path).into();
-                    copy.or_else(|| Some(self.host_path(pod, owner, mount, path)))
+                    copy.or_else(|| Some(self.bind(pod, owner, mount, path, &mut mounted)))
                 }
                 "tmpfs" => {
                     let size = mount["tmpfs"]["size"].as_str().map(|size| format!("size={size}"));
@@ -136,7 +138,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    fn volume(&mut self, pod: &mut Pod, owner: &str, mount: &Value) -> Value {
+    fn volume(&mut self, pod: &mut Pod, owner: &str, mount: &Value, mounted: &mut Value) -> Value {
         let Some(key) = mount["source"].as_str() else {
             // Docker keeps a volume without a name when it replaces the container, but gives each replica its own.
             let target = mount["target"].text();
@@ -156,7 +158,8 @@ impl<'a> Translator<'a> {
             self.refuse(&format!("{path}.driver"), "skein has no volume plugins; choose a class with x-skein");
         } else if options.clone().any(|option| option == "bind" || option == "rbind") {
             let source = crate::files::join(&self.project.folder, device);
-            return self.host_path(pod, owner, &json!({"source": source, "bind": {"create_host_path": false}}), &path);
+            let bind = json!({"source": source, "bind": {"create_host_path": false}});
+            return self.bind(pod, owner, &bind, &path, mounted);
         } else if volume["driver_opts"]["type"].text().starts_with("nfs") {
             let (host, export) = device.rsplit_once(':').unwrap_or(("", device));
             let server = options.clone().find_map(|option| option.strip_prefix("addr=")).unwrap_or(host);
@@ -214,6 +217,31 @@ impl<'a> Translator<'a> {
         claim_volume(name)
     }
 
+    /// A path of the host, or the claim that it has moved into.
+    fn bind(&mut self, pod: &mut Pod, owner: &str, mount: &Value, path: &str, mounted: &mut Value) -> Value {
+        let source = Path::new(mount["source"].text());
+        if let Some((claim, inner)) = self.moved.iter().find_map(|it| Some((it.claim.clone(), it.inner(source)?))) {
+            let inner = crate::files::join(&inner, mounted["subPath"].text());
+            mounted["subPath"] = Some(inner.to_string_lossy()).filter(|inner| !inner.is_empty()).into();
+            pod.claims.insert(claim.clone());
+            return claim_volume(&claim);
+        }
+        let below = self.moved.iter().find(|it| it.path.starts_with(source) && !is_of_system(source));
+        let note =
+            source.ancestors().map(note_beside).find(|note| matches!(self.files.entry(note), Some(Entry::File { .. })));
+        if let Some(Moved { path: inner, claim, .. }) = below.cloned() {
+            let what = format!("{} in it has moved to the volume {claim}, and is stale here", inner.display());
+            self.error(path, format!("{what}; mount that path itself"));
+        } else if let Some(note) = note {
+            let what = format!("{} is stale: its data has moved to a volume that this project lacks", source.display());
+            self.error(
+                path,
+                format!("{what}; see skein trash, or to go on with the old files remove {}", note.display()),
+            );
+        }
+        self.host_path(pod, owner, mount, path)
+    }
+
     fn host_path(&mut self, pod: &mut Pod, owner: &str, mount: &Value, path: &str) -> Value {
         let source = Path::new(mount["source"].text());
         let said = [&self.project.model, self.service(owner)].map(|holder| &holder["x-skein"]["everywhere"]);
@@ -222,8 +250,7 @@ impl<'a> Translator<'a> {
             return json!({"hostPath": {"path": source}});
         }
         let entry = self.files.entry(source);
-        let is_like_file = source.extension().is_some_and(|end| end != "d" && end.len() <= 10);
-        let may_create = !is_like_file && mount["bind"]["create_host_path"] != false;
+        let may_create = !is_like_file(source) && mount["bind"]["create_host_path"] != false;
         if entry.is_none() && !may_create && self.setting.is_at_home {
             self.error(
                 path,
@@ -318,6 +345,11 @@ impl<'a> Translator<'a> {
         let value = self.project.variables.get(variable).map(|value| value.as_bytes().to_vec());
         value.ok_or_else(|| format!("the variable {variable} is not set; set it in .env or in the shell"))
     }
+}
+
+/// Whether a path that does not exist is probably meant to be a file.
+pub(crate) fn is_like_file(path: &Path) -> bool {
+    path.extension().is_some_and(|end| end != "d" && end.len() <= 10)
 }
 
 pub(super) fn claim_volume(name: &str) -> Value {

@@ -39,7 +39,8 @@ impl Translator<'_> {
     /// Volumes that cannot move keep their pods together by themselves once they exist. Then no service is replaced because another's
     /// volume without a name is renewed, or because a profile is active this time.
     pub(super) fn place(&mut self, pods: &mut [Pod]) {
-        let may_move = self.objects.iter().any(|one| one["spec"]["storageClassName"].is_string());
+        let may_move =
+            !self.moved.is_empty() || self.objects.iter().any(|one| one["spec"]["storageClassName"].is_string());
         let is_usual = |pod: &Pod| may_move || self.service(&pod.services[0])["profiles"].is_null();
         let (usual, others): (Vec<usize>, Vec<usize>) = (0..pods.len()).partition(|&index| is_usual(&pods[index]));
         let all = Vec::from_iter(0..pods.len());

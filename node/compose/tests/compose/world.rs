@@ -41,6 +41,7 @@ pub(crate) fn brief(step: &Step) -> String {
         Step::Patch(object, _) => ("patch", object),
         Step::Delete(object) => ("delete", object),
         Step::Import(_, volume) => return format!("import {volume}"),
+        Step::Convert(claim, class) => return format!("convert {} to {class}", claim["metadata"]["name"]),
         Step::AwaitEnd(names) => return format!("await {}", names.join(" ")),
     };
     let name = object["metadata"]["name"].as_str().unwrap();

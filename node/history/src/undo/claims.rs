@@ -6,8 +6,9 @@
 //! 4. The plan names every claim that it ends, also through an owner or a scale-down.
 
 use skein_crdt_state::{Kind, ObjectKey};
+use skein_values::start_after;
 
-use super::{Action, Effect, Plan, Planner, Volume};
+use super::{Action, Effect, Plan, Planner, Step, Volume};
 use crate::kinds::{NAMESPACE, Name};
 use crate::lineage::notes_of;
 use crate::object::{DELETION_TIMESTAMP, Fields, differences, is_owner_reference};
@@ -58,11 +59,21 @@ impl History {
 
     /// The step that creates an object again as it is now, such as a pod that had to make way for a claim's data.
     #[must_use]
-    pub fn again(&self, name: &Name) -> Option<super::Step> {
+    pub fn again(&self, name: &Name) -> Option<Step> {
         let object = self.current(name)?;
         let mut fields = object.fields.clone();
         fields.retain(|path, _| super::returns(path));
-        Some(super::Step::new(Action::Create, object, fields, super::main_manager(object)))
+        Some(Step::new(Action::Create, object, fields, super::main_manager(object)))
+    }
+
+    pub(super) fn ended(&self, claim: &Object, is_indirect: bool) -> Volume {
+        Volume {
+            name: claim.name.clone(),
+            key: claim.key.clone(),
+            uid: claim.key.uid(&self.facts.cluster).to_string(),
+            fields: claim.fields.clone(),
+            is_indirect,
+        }
     }
 
     /// The StatefulSets that make a claim of this name when there is none.
@@ -140,34 +151,63 @@ impl<'a> Planner<'a> {
         }
         ending.sort_by(|a, b| a.key.cmp(&b.key));
         ending.dedup_by(|a, b| a.key == b.key);
-        let volume = |claim: &Object| Volume {
-            name: claim.name.clone(),
-            key: claim.key.clone(),
-            uid: claim.key.uid(&history.facts.cluster).to_string(),
-            fields: claim.fields.clone(),
-            is_indirect: !self.plan.steps.iter().any(|step| step.ends(&claim.key)),
-        };
+        let volume = |claim: &Object| history.ended(claim, !self.plan.steps.iter().any(|step| step.ends(&claim.key)));
         self.plan.volumes = ending.into_iter().map(volume).collect();
     }
 
     /// An earlier version of a program may not be able to read what a later one has written.
     pub(super) fn warn_of_later_data(&mut self) {
+        let history = self.history;
+        let snapshots = history.snapshots_before(self.operation);
         let returning = self.names(Action::Create);
-        let claims = self.history.objects.iter().filter(|it| it.name.is_claim() && it.deleted_ms.is_none());
+        let claims = history.objects.iter().filter(|it| it.name.is_claim() && it.deleted_ms.is_none());
         let claims: Vec<&Name> = claims.map(|claim| &claim.name).filter(|name| !returning.contains(*name)).collect();
-        for step in self.plan.steps.iter().filter(|step| step.action == Action::Change) {
-            if !differences(&step.found, &step.wanted).iter().any(|edit| edit.path.starts_with("spec.template.")) {
-                continue;
-            }
+        for step in self.plan.steps.iter().filter(|step| step.changes_template()) {
             let uses = super::uses::Uses::of(&step.name, &step.wanted);
-            let used: Vec<&str> = claims.iter().filter(|claim| uses.names(claim)).map(|claim| &*claim.name).collect();
-            if !used.is_empty() {
+            let has_snapshot = |claim: &&Name| snapshots.get(*claim).is_some_and(|(_, it)| it.outcome.is_ok());
+            let (saved, others): (Vec<&Name>, Vec<&Name>) =
+                claims.iter().copied().filter(|claim| uses.names(claim)).partition(has_snapshot);
+            let id = &self.operation.id;
+            let advice = [
+                (
+                    saved,
+                    format!("this brings back the snapshot from before the update too: skein undo {id} --with-data"),
+                ),
+                (others, "only a backup has the old form".to_owned()),
+            ];
+            for (claims, advice) in advice.into_iter().filter(|(claims, _)| !claims.is_empty()) {
                 self.plan.warnings.push(format!(
-                    "the data of {} stays as it is now ({}); if a newer version has migrated it, only a backup has the old form",
+                    "the data of {} stays as it is now ({}); if a newer version has migrated it, {advice}",
                     step.name,
-                    super::named(used.into_iter())
+                    super::named(claims.into_iter().map(|claim| &*claim.name))
                 ));
             }
+            self.plan.warnings.extend(self.warning_of_dependencies(step, &claims));
         }
+    }
+
+    /// A program may have migrated the database of another workload, of which no snapshot is taken.
+    fn warning_of_dependencies(&self, step: &Step, claims: &[&Name]) -> Option<String> {
+        let path = format!("spec.template.metadata.annotations[\"{}\"]", start_after::ANNOTATION);
+        let awaited = step.wanted.get(path.as_str())?.as_str()?.split(',').filter_map(|entry| entry.split('=').next());
+        let awaited: Vec<&str> = awaited.collect();
+        let has_data = |other: &&Object| {
+            let is_awaited = other.name.namespace == step.name.namespace && awaited.contains(&&*other.name.name);
+            other.deleted_ms.is_none() && is_awaited && {
+                let uses = super::uses::Uses::of(&other.name, &other.fields);
+                claims.iter().any(|claim| uses.names(claim))
+            }
+        };
+        let other = self.history.objects.iter().find(has_data)?;
+        let warning = format!("{} depends on {}, whose data stays as it is now", step.name, other.name);
+        self.plan.steps.iter().any(Step::brings_snapshot).then_some(warning)
+    }
+}
+
+impl Step {
+    fn changes_template(&self) -> bool {
+        let is_replaced = self.replaces.is_some() && !self.name.is_claim();
+        let differs = || differences(&self.found, &self.wanted).iter().any(|it| it.path.starts_with("spec.template."));
+        is_replaced || (self.action == Action::Change && differs())
     }
 }

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use skein_crdt_state::layout;
 
-use super::{Action, Planner, Step};
+use super::{Action, Plan, Planner, Step};
 use crate::kinds::{CLAIM, Name, SECRET, is_derived};
 use crate::object::{DELETION_TIMESTAMP, Fields, differences, is_shown};
 use crate::stateful::ClaimRules;
-use crate::{Object, Operation};
+use crate::{History, Object, Operation};
 
 /// The fields whose value is the name of an object, or has it under `name`, with that object's kind.
 const REFERENCES: [(&str, &str); 17] = [
@@ -36,8 +36,7 @@ const REFERENCES: [(&str, &str); 17] = [
     ("storageClassName", "StorageClass"),
     ("volumeName", "PersistentVolume"),
 ];
-/// The label of a Compose project's objects, and the Secret that says whose they are.
-const COMPOSE_LABEL: &str = "compose.skein.dev/project";
+/// The Secret that says whose a Compose project's objects are.
 const COMPOSE_RECORD: &str = "compose";
 
 /// What an object needs of others.
@@ -61,7 +60,7 @@ impl<'a> Uses<'a> {
                 fields.get("$volume").and_then(|it| it.as_str()).map(|it| ("PersistentVolume".into(), it.into())),
             );
         }
-        if object["metadata"]["labels"][COMPOSE_LABEL].is_string() {
+        if object["metadata"]["labels"][skein_values::compose::PROJECT_LABEL].is_string() {
             named.insert((SECRET.to_owned(), COMPOSE_RECORD.to_owned()));
         }
         Uses { user, named, set: ClaimRules::of(user, fields), object }
@@ -118,6 +117,19 @@ fn collect(value: &Value, named: &mut BTreeSet<(String, String)>) {
             }
         }
         _ => {}
+    }
+}
+
+impl History {
+    /// Takes out of a plan what depends on a step that cannot be made: the deletions of what its object still names, and the return of
+    /// the snapshots that it would migrate again.
+    pub fn spare_for(&self, refused: &Step, plan: &mut Plan) {
+        let Some(object) = self.current(&refused.name) else { return };
+        let uses = Uses::of(&object.name, &object.fields);
+        let depends = |step: &Step| (step.action == Action::Delete || step.brings_snapshot()) && uses.names(&step.name);
+        for step in plan.steps.extract_if(.., |step| depends(step)) {
+            plan.left_alone.push(format!("{} stays as it is: {} stays, and uses it", step.name, object.name));
+        }
     }
 }
 
@@ -199,13 +211,16 @@ impl<'a> Planner<'a> {
     }
 
     fn user(&self, object: &'a Object) -> User<'a> {
-        let step = self.plan.steps.iter().find(|step| step.action == Action::Change && step.key == object.key);
+        let is_replaced = |step: &Step| step.replaces.as_ref() == Some(&object.key);
+        let changes = |step: &&Step| is_replaced(step) || (step.action == Action::Change && step.key == object.key);
+        let step = self.plan.steps.iter().find(changes);
         let fields = step.map_or(&object.fields, |step| &step.wanted);
         let later = object.writes.iter().filter(|write| write.stamp >= self.operation.stamp);
         let later: BTreeSet<_> = later.map(|write| write.id).collect();
         let mut before = fields.clone();
         before.retain(|path, _| object.authors.get(path).is_none_or(|author| !later.contains(author)));
-        let is_operations = object.writes.iter().any(|it| it.is_creation && Operation::of(it).id == self.operation.id);
+        let was_made = object.writes.iter().any(|it| it.is_creation && Operation::of(it).id == self.operation.id);
+        let is_operations = was_made && !step.is_some_and(is_replaced);
         User { object, now: Uses::of(&object.name, fields), before: Uses::of(&object.name, &before), is_operations }
     }
 

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value};
 use skein_values::json::elements;
+use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
 
 use crate::quantity::Quantity;
 use crate::status::Problem;
@@ -92,6 +93,11 @@ pub(crate) fn declared_immutable(old: &Map<String, Value>, new: &Map<String, Val
 
 pub(crate) fn volume_claim(object: &Value, problems: &mut Vec<Problem>) {
     claim(&object["spec"], "spec", problems);
+    let limit = &object["metadata"]["annotations"][SNAPSHOT_LIMIT_ANNOTATION];
+    if limit.as_str().is_some_and(|text| !text.parse::<Quantity>().is_ok_and(|amount| amount.nanos() >= 0)) {
+        let field = format!("metadata.annotations[{SNAPSHOT_LIMIT_ANNOTATION}]");
+        problems.push(Problem::invalid(field, limit, "must be a size such as 20Gi, or 0 for no snapshots"));
+    }
 }
 
 /// A claim's spec, or that of a template of claims.
@@ -131,6 +137,11 @@ pub(crate) fn claim_change(old: &Map<String, Value>, new: &Map<String, Value>, p
     if fixed(old) != fixed(new) {
         let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound \
                    claims";
-        problems.push(Problem::forbidden("spec", why));
+        let [had, has] = [old, new].map(|claim| claim.get("spec").and_then(|spec| spec["storageClassName"].as_str()));
+        let advice = has.zip(new.get("metadata")).filter(|_| is_bound && had != has).map(|(class, metadata)| {
+            let [namespace, name] = ["namespace", "name"].map(|field| metadata[field].as_str().unwrap_or("default"));
+            format!("; to move its data to that class: skein volume convert {namespace}/{name} --to {class}")
+        });
+        problems.push(Problem::forbidden("spec", &format!("{why}{}", advice.unwrap_or_default())));
     }
 }

@@ -76,7 +76,7 @@ impl VolumeRequest {
     /// Whether a replicated volume can satisfy it.
     #[must_use]
     pub fn suits_copies(&self) -> bool {
-        !self.is_for_many_nodes() && !self.is_block && self.selector.is_none() && self.volume_name.is_none()
+        !self.is_block && self.selector.is_none() && self.volume_name.is_none()
     }
 
     /// Whether only one pod may use it at a time.

@@ -17,6 +17,7 @@ use crate::copies::{self, Note};
 
 pub mod provisioning;
 pub mod revival;
+pub mod snapshots;
 pub mod trash;
 
 use provisioning::Provisioning;
@@ -231,7 +232,7 @@ fn refusal(state: &ObjectState) -> Option<String> {
         None => {}
         Some(class) if is_local_name(class) || Flag::Local.is_on(state) => {}
         Some(copies::CLASS) => {
-            let needs = "a majority of the voters, all nodes upgraded, ReadWriteOnce, and no selector or volumeName";
+            let needs = "a majority of the voters, all nodes upgraded, and no selector or volumeName";
             return Some(format!("the class {} needs {needs}", copies::CLASS));
         }
         Some("") => {

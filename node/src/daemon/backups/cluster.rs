@@ -324,6 +324,10 @@ pub(super) fn moved() -> Error {
 }
 
 impl Cluster for Backups {
+    fn note_saved(&self, uids: BTreeSet<String>, time_ms: u64) -> BoxFuture<'_, ()> {
+        self.daemon.note_backup(uids, time_ms).boxed()
+    }
+
     fn create_completed<'a>(&'a self, job: &'a Object) -> BoxFuture<'a, Result<()>> {
         self.create_completed_job(job).boxed()
     }

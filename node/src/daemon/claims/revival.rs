@@ -2,6 +2,7 @@
 //! `skein_model::objects::volume_claim::revival`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -13,12 +14,14 @@ use skein_api::stream_kind::StreamKind;
 use skein_core::node::Node;
 use skein_crdt_state::{Edit, ObjectKey, Operation};
 use skein_gossip::NodeId;
+use skein_history::undo::Data;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::Flag;
-use skein_model::objects::volume_claim::revival::{Choice, Entries, Former, Obstacle, Rebinding, Revived};
+use skein_model::objects::volume_claim::revival::{Choice, Entries, Form, Former, Obstacle, Rebinding, Revived};
 use skein_model::objects::volume_claim::trash::{Entry, Stage};
 use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
 use skein_model::request::{Durability, WriteOp, WriteRequest};
+use skein_values::volumes::VolumeUse;
 use tokio::time::Instant;
 
 mod outlook;
@@ -165,20 +168,36 @@ impl Daemon {
         Ok(Found::Trash(choice, awaited))
     }
 
-    async fn revive_data(&self, former: Former, new: ObjectKey, accept_stale: bool) -> Result<Vec<Edit>, DataError> {
+    async fn revive_data(
+        &self,
+        former: Former,
+        new: ObjectKey,
+        accept_stale: bool,
+        data: Option<Data>,
+    ) -> Result<Vec<Edit>, DataError> {
+        let form = match data {
+            None => None,
+            Some(Data::Converted(form)) => Some(form),
+            Some(Data::Earlier(source, snapshot)) => {
+                return Ok([former.edits(&source), vec![snapshot.bar_updates(), Flag::Returned.set(true)]].concat());
+            }
+        };
         let until = Instant::now() + IN_USE_TIMEOUT;
         loop {
             let found = Box::pin(self.find_data(&former, Some(&new), accept_stale)).await?;
             match found {
                 Found::Nothing => return Ok(Vec::new()),
+                Found::Volume(_) if form.is_some() => {
+                    return Err(error(&former.key, "stays in its PersistentVolume, and so cannot be converted"));
+                }
                 Found::Volume(Rebinding { volume: None, edits }) => return Ok(edits),
                 Found::Volume(Rebinding { volume: Some(volume), edits }) => {
                     return self.bind_volume(volume, &new).await.map(|()| edits);
                 }
                 Found::Trash(choice, awaited) if awaited.is_empty() => {
-                    let mut edits = former.edits(&choice.source);
+                    let mut edits = form.map_or_else(|| former.edits(&choice.source), |it| it.edits(&choice.source));
                     let release = self.ask(|node, _| node.release()).await.map_err(stopped)?;
-                    if release >= FOURTH_RELEASE && former.copies.is_none() {
+                    if release >= FOURTH_RELEASE && form.map_or(former.copies.is_none(), |form| form == Form::Folder) {
                         edits.push(Flag::Returned.set(true));
                     }
                     return Ok(edits);
@@ -219,6 +238,18 @@ impl Daemon {
             return Ok(());
         }
         Err(DataError(format!("still waits for its data from the trash of {name}")))
+    }
+
+    async fn find_snapshot(&self, Revived { from, node }: Revived) -> Result<(), DataError> {
+        let name = self.ask(move |core, _| name_of(core, &node)).await.map_err(stopped)?;
+        let (entries, _) = self.ask_trashes(vec![node], &Request::Find(vec![from])).await;
+        let why = match entries.get(&node).map(|entries| entries.first().map(|entry| &entry.stage)) {
+            Some(Some(Stage::Kept)) => return Ok(()),
+            Some(Some(Stage::Returned(_))) => "has come back before".to_owned(),
+            Some(_) => format!("is no longer on {name}: it is kept for a day, and only while there is room"),
+            None => format!("is on {name}, which cannot be reached; undo again when that is back"),
+        };
+        Err(DataError(format!("its snapshot {why}")))
     }
 
     async fn bind_volume(&self, volume: ObjectKey, claim: &ObjectKey) -> Result<(), DataError> {
@@ -298,8 +329,30 @@ impl ClaimData for Daemon {
         claim: DeletedClaim,
         new: ObjectKey,
         accept_stale: bool,
+        data: Option<Data>,
     ) -> BoxFuture<'_, Result<Vec<Edit>, DataError>> {
-        self.revive_data(Former::of(claim.key, &claim.leaves), new, accept_stale).boxed()
+        self.revive_data(Former::of(claim.key, &claim.leaves), new, accept_stale, data).boxed()
+    }
+
+    fn check_snapshot(&self, snapshot: Revived) -> BoxFuture<'_, Result<(), DataError>> {
+        self.find_snapshot(snapshot).boxed()
+    }
+
+    fn check_conversion(
+        &self,
+        claim: DeletedClaim,
+        form: Form,
+        size: u64,
+    ) -> BoxFuture<'_, Result<Option<u64>, DataError>> {
+        self.check_convertible(claim, form, size).boxed()
+    }
+
+    fn describe(&self, claims: Vec<ObjectKey>) -> BoxFuture<'_, (Vec<VolumeUse>, Vec<String>)> {
+        self.describe_claims(claims).boxed()
+    }
+
+    fn fill(&self, claim: ObjectKey, path: Option<PathBuf>) -> BoxFuture<'_, Result<(), DataError>> {
+        self.fill_claim(claim, path).boxed()
     }
 }
 

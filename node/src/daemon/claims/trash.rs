@@ -22,11 +22,12 @@ use tracing::info;
 
 use self::store::{Stored, Trash};
 use super::Warnings;
+use super::conversion::Delivery;
 use crate::core_handle::CoreHandle;
 use crate::daemon::backend::Daemon;
 use crate::daemon::peer_calls::{self, CallError, blocking};
 
-mod store;
+pub(super) mod store;
 mod sweep;
 
 /// How often the trash is checked against its bounds.
@@ -77,7 +78,7 @@ fn put_whole(id: &str, entry: &Entry, source: &Path) -> io::Result<()> {
 }
 
 /// The path of a claim's copy or folder, from the data directory.
-fn place_of(claim: &ObjectKey, is_copied: bool, cluster: &ClusterId) -> String {
+pub(super) fn place_of(claim: &ObjectKey, is_copied: bool, cluster: &ClusterId) -> String {
     if is_copied { format!("{COPIES_FOLDER}/{}", claim.uid(cluster)) } else { volume_claim::folder(claim, cluster) }
 }
 
@@ -99,9 +100,11 @@ fn in_place(node: &Node, now: Now, folders: &BTreeSet<String>, asked: &[ObjectKe
     folders.iter().filter_map(of_folder).chain(node.copies_in_place(now, asked).into_iter().map(of_copy)).collect()
 }
 
-/// The trash of folders, and that of copies.
-fn trashes(data_dir: &Path) -> [Trash; 2] {
-    [VOLUMES_FOLDER, COPIES_FOLDER].map(|parent| Trash::within(&data_dir.join(parent)))
+/// The trash of folders, and that of copies. Their snapshots come before them, since those make room first.
+fn trashes(data_dir: &Path, with_snapshots: bool) -> Vec<Trash> {
+    let parents = [VOLUMES_FOLDER, COPIES_FOLDER].map(|parent| data_dir.join(parent));
+    let snapshots = parents.iter().filter(|_| with_snapshots).map(|parent| Trash::of_snapshots(parent));
+    snapshots.chain(parents.iter().map(|parent| Trash::within(parent))).collect()
 }
 
 /// What this node has of the claims in `asked`, or of all if that is empty. `waiting` is from [`in_place`].
@@ -115,7 +118,7 @@ fn list(
     measures: bool,
 ) -> io::Result<Vec<(Entry, Option<Stay>)>> {
     let is_asked = |entry: &Entry| asked.is_empty() || asked.contains(&entry.claim);
-    for trash in trashes(data_dir).iter().filter(|_| !asked.is_empty()) {
+    for trash in trashes(data_dir, true).iter().filter(|_| !asked.is_empty()) {
         let heirs = trash.entries()?.into_iter().filter_map(|stored| stored.entry.of_heir(now_ms()));
         for heir in heirs.filter(|heir| asked.contains(&heir.claim)) {
             let path = place_of(&heir.claim, heir.copy.is_some(), cluster);
@@ -125,14 +128,17 @@ fn list(
         }
     }
     let mut all: BTreeMap<ObjectKey, (Entry, Option<Stay>)> = BTreeMap::new();
-    for trash in trashes(data_dir) {
+    for trash in trashes(data_dir, !asked.is_empty()) {
         // The others are of a cluster that this machine was in before.
         let is_own = |stored: &Stored| stored.entry.claim.uid(cluster).to_string() == stored.id;
         for Stored { id, mut entry, stay } in
             trash.entries()?.into_iter().filter(|it| is_own(it) && is_asked(&it.entry))
         {
             entry.bytes = entry.bytes.or_else(|| measures.then(|| trash.size(&id)));
-            all.insert(entry.claim.clone(), (entry, stay));
+            // A conversion that was interrupted may have left an empty entry in the other trash.
+            if entry.stage != Stage::Dropped || !all.contains_key(&entry.claim) {
+                all.insert(entry.claim.clone(), (entry, stay));
+            }
         }
     }
     for (mut entry, path) in waiting.into_iter().filter(|(entry, _)| is_asked(entry)) {
@@ -217,23 +223,11 @@ impl Daemon {
         let mut settled = BTreeSet::new();
         let Ok(heirs) = self.ask(|node, _| node.heirs()).await else { return settled };
         for heir in heirs {
-            let [folders, copies] = trashes(&self.claims.data_dir);
-            let trash = if heir.is_copied { copies } else { folders };
-            let path = place_of(&heir.claim, heir.is_copied, &self.cluster);
-            let (target, id) = (self.claims.data_dir.join(path), heir.from.uid(&self.cluster).to_string());
-            let (claim, is_copied) = (heir.claim.clone(), heir.is_copied);
-            let taken = blocking(move || {
-                let prepare = |data: &Path| match is_copied {
-                    true => skein_volumes::make_first_copy(data, &claim.to_string()),
-                    false => Ok(()),
-                };
-                Ok(trash.take(&id, &claim, &target, prepare)? || target.try_exists()?)
-            });
-            let taken = taken.await;
-            settled.extend(taken.is_ok().then(|| heir.claim.clone()));
-            let why = match taken {
-                Ok(true) => continue,
-                Ok(false) => "that no longer has it; delete the claim, and apply or restore it".to_owned(),
+            let delivery = self.deliver(heir.clone()).await;
+            settled.extend(matches!(delivery, Ok(Delivery::Done | Delivery::Missing)).then(|| heir.claim.clone()));
+            let why = match delivery {
+                Ok(Delivery::Done | Delivery::UnderWay) => continue,
+                Ok(Delivery::Missing) => "that no longer has it; delete the claim, and apply or restore it".to_owned(),
                 Err(error) => format!("{error}; it is tried again"),
             };
             let message = format!("the claim {} cannot get its data from the trash: {why}", title(&heir.claim));
@@ -250,8 +244,12 @@ impl Daemon {
         let mut warnings = Warnings::default();
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
+            // A snapshot cannot make room before it is taken, and nothing must make room for it.
+            if self.claims.snapshots.are_running().await {
+                continue;
+            }
             let core = self.core.clone();
-            let trashes = trashes(&self.claims.data_dir);
+            let trashes = trashes(&self.claims.data_dir, true);
             let swept = blocking(move || Ok(trashes.iter().flat_map(|trash| sweep::sweep(&core, trash)).collect()));
             let mut faults: Vec<String> = swept.await.unwrap_or_else(|error| vec![error.to_string()]);
             for fault in &faults {
@@ -327,7 +325,7 @@ mod tests {
         for is_copied in [false, true] {
             let data_dir = tempfile::tempdir().unwrap();
             let [from, to] = [&old, &new].map(|claim| data_dir.path().join(place_of(claim, is_copied, &cluster)));
-            let (trash, id) = (&trashes(data_dir.path())[usize::from(is_copied)], old.uid(&cluster).to_string());
+            let (trash, id) = (&trashes(data_dir.path())[usize::from(is_copied)], old.uid(&cluster).to_string(), false);
             std::fs::create_dir_all(&from).unwrap();
             trash.put(&id, &Entry::in_place(old.clone(), 5, is_copied.then(|| facts(4))), &from).unwrap();
             trash.take(&id, &new, &to, |_| Ok(())).unwrap();

@@ -27,7 +27,7 @@ const TOOL_DIRS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
 const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,\
                         huge_file,dir_nlink,extra_isize,metadata_csum";
 /// The directory that pods see. It hides `lost+found`, and is missing while nothing is mounted.
-const POD_DIR: &str = "data";
+pub(crate) const POD_DIR: &str = "data";
 /// The file in a service's directory that is there from when its mount is ready until it is unmounted.
 const MOUNTED: &str = "mounted";
 /// How long a mount that is to grow the file system waits for the one before it to end.
@@ -47,22 +47,26 @@ pub(super) struct Mounted {
 
 /// What is needed of ext4's superblock.
 #[derive(Debug)]
-pub(super) struct Superblock {
+pub(crate) struct Superblock {
     /// The size of the file system, rounded up to an extent.
     bytes: u64,
     pub(super) has_errors: bool,
     /// In seconds since the Unix epoch. It stays until the file system is repaired.
     pub(super) first_error_at: u32,
+    /// Whether it was not unmounted, so that its journal may have changes.
+    pub(crate) needs_recovery: bool,
 }
 
 impl Superblock {
     /// Reads it from a volume's first block.
-    pub(super) fn of(block: &[u8]) -> Self {
+    pub(crate) fn of(block: &[u8]) -> Self {
         const AT: usize = 1024;
         /// The largest volume needs only the lower half of `s_blocks_count`.
         const BLOCKS_COUNT: usize = 0x04;
         const STATE: usize = 0x3a;
         const FIRST_ERROR_TIME: usize = 0x198;
+        const INCOMPATIBLE_FEATURES: usize = 0x60;
+        const RECOVER: u32 = 4;
         const ERROR_FS: u32 = 2;
         let field =
             |at: usize| block.get(AT + at..).and_then(<[u8]>::first_chunk).map_or(0, |raw| u32::from_le_bytes(*raw));
@@ -70,6 +74,7 @@ impl Superblock {
             bytes: (u64::from(field(BLOCKS_COUNT)) * BLOCK_BYTES).next_multiple_of(EXTENT_BYTES),
             has_errors: field(STATE) & ERROR_FS != 0,
             first_error_at: field(FIRST_ERROR_TIME),
+            needs_recovery: field(INCOMPATIBLE_FEATURES) & RECOVER != 0,
         }
     }
 }
@@ -88,7 +93,7 @@ pub(super) fn check_tools() -> io::Result<()> {
     TOOLS.iter().try_for_each(|tool| find(tool).map(drop))
 }
 
-pub(super) fn format(image: &Path) -> io::Result<()> {
+pub(crate) fn format(image: &Path) -> io::Result<()> {
     run_tool("mkfs.ext4", &["-q", "-F", "-b", "4096", "-m", "0", "-T", "default", "-O", FEATURES], &[image])
 }
 
@@ -105,7 +110,7 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
     device(path).is_some() && device(path) != path.parent().and_then(device)
 }
 
-pub(super) fn sync(mount: &Path) -> io::Result<()> {
+pub(crate) fn sync(mount: &Path) -> io::Result<()> {
     run_tool("sync", &["-f"], &[mount])
 }
 
@@ -207,14 +212,19 @@ fn attach(run: &Path, mount: &Path, orders: &WorkerOrders, served: u64) -> io::R
     if !is_mount_point(mount) {
         run_tool("mount", &["-t", "ext4", "-o", "discard,errors=remount-ro"], &[device.path(), mount])?;
     }
-    let dir = mount.join(POD_DIR);
-    if !dir.exists() {
-        // Renamed, so that a crash cannot leave it with other permissions.
-        let new = dir.with_extension("new");
-        fs::create_dir_all(&new).and_then(|()| fs::set_permissions(&new, Permissions::from_mode(0o777)))?;
-        fs::rename(new, dir)?;
-    }
+    make_pod_dir(&mount.join(POD_DIR))?;
     Ok(Some(bytes))
+}
+
+/// Makes the directory that pods see, unless it is there.
+pub(crate) fn make_pod_dir(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+    // Renamed, so that a crash cannot leave it with other permissions.
+    let new = dir.with_extension("new");
+    fs::create_dir_all(&new).and_then(|()| fs::set_permissions(&new, Permissions::from_mode(0o777)))?;
+    fs::rename(new, dir)
 }
 
 /// Takes a mount away whose IO has been aborted, if it is there.
@@ -233,7 +243,7 @@ fn find(tool: &str) -> io::Result<PathBuf> {
     found.find(|path| path.is_file()).ok_or_else(missing)
 }
 
-fn run_tool(tool: &str, options: &[&str], paths: &[&Path]) -> io::Result<()> {
+pub(crate) fn run_tool(tool: &str, options: &[&str], paths: &[&Path]) -> io::Result<()> {
     run_accepting(tool, options, paths, 0)
 }
 

@@ -15,7 +15,7 @@ use serde_json::json;
 use skein_crdt_state::{Edit, ObjectKey, Operation, Scalar, path};
 use skein_history::Name;
 use skein_history::report::{About, EndedVolume};
-use skein_history::undo::{Action, Plan, Step, Volume};
+use skein_history::undo::{Action, CONVERTER, Data, Plan, Step, Volume};
 use skein_kube::resource::PODS;
 use skein_kube::status::Status;
 use skein_model::objects::volume_claim::named_by;
@@ -34,7 +34,7 @@ use crate::history::requests::{RESTORING, Restoring, send};
 use crate::write::random_bytes;
 
 /// How long a claim may take to end once its pods are deleted.
-const END_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const END_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A pod that has a node, has not ended, and names a claim that returns.
 struct User {
@@ -55,7 +55,10 @@ impl Undo {
             return Ok(());
         }
         for mut step in std::mem::take(&mut plan.steps) {
-            if plan.displaces(&step) {
+            if !step.name.is_claim() {
+                plan.steps.push(step);
+                continue;
+            } else if plan.displaces(&step) {
                 let why = "its name is in use again; delete that claim first, or upgrade all nodes to version 0.4";
                 plan.missing.push(format!("{}: {why}", step.name));
                 continue;
@@ -78,7 +81,7 @@ impl Undo {
         let mut ended = Vec::new();
         for (volume, outlook) in volumes.into_iter().zip(outlooks) {
             let replacing = plan.steps.iter().find(|step| step.replaces.as_ref() == Some(&volume.key));
-            let is_own = replacing.is_some_and(|step| step.key == volume.key);
+            let is_own = replacing.is_some_and(|step| step.key == volume.key && step.data.is_none());
             let fate = match outlook {
                 Ok(Outlook::NoData) => Ok((None, "has no data".to_owned())),
                 Ok(Outlook::Retained(name)) => Ok((None, format!("stays in the PersistentVolume {name}"))),
@@ -113,7 +116,7 @@ impl Undo {
     pub(super) async fn check_pods(&self, view: &View, plan: &mut Plan) -> Result<(Vec<About>, Vec<Step>), Status> {
         let mut restarts = Vec::new();
         let mut bare_pods = Vec::new();
-        for user in self.users(plan).await? {
+        for user in self.users(plan, Step::brings_claim).await? {
             let name = &user.name;
             let verbs = std::iter::once("delete").chain(user.is_bare.then_some("create"));
             if let Some(verb) = verbs.into_iter().find(|verb| !view.allows(verb, name, &name.namespace)) {
@@ -128,8 +131,8 @@ impl Undo {
         Ok((restarts, bare_pods))
     }
 
-    async fn users(&self, plan: &Plan) -> Result<Vec<User>, Status> {
-        let is_in_way = |step: &&Step| step.brings_claim() && !plan.terminating.contains(&step.name);
+    async fn users(&self, plan: &Plan, is_meant: fn(&Step) -> bool) -> Result<Vec<User>, Status> {
+        let is_in_way = |step: &&Step| is_meant(step) && !plan.terminating.contains(&step.name);
         let claims: BTreeSet<(&str, &str)> =
             plan.steps.iter().filter(is_in_way).map(|step| (&*step.name.namespace, &*step.name.name)).collect();
         let mut users = Vec::new();
@@ -179,23 +182,27 @@ impl Undo {
         }
     }
 
-    /// Frees the names of the claims that return, by rules 2 and 3.
-    pub(super) async fn make_way(&self, Prepared { plan, makers, bare_pods, .. }: &Prepared) -> Result<(), Status> {
-        if !self.is_upgraded().await? {
+    /// Frees the names of the claims that some steps create, by rules 2 and 3.
+    pub(super) async fn make_way(&self, prepared: &Prepared, is_meant: fn(&Step) -> bool) -> Result<(), Status> {
+        let Prepared { plan, makers, bare_pods, .. } = prepared;
+        let returning: Vec<&Step> = plan.steps.iter().filter(|step| is_meant(step)).collect();
+        if returning.is_empty() || !self.is_upgraded().await? {
             return Ok(());
         }
-        let returning: Vec<&Step> = plan.steps.iter().filter(|step| step.brings_claim()).collect();
         for step in &returning {
             self.free_name(step, makers.get(&step.name).map_or(&[][..], Vec::as_slice)).await?;
         }
         let until = Instant::now() + END_TIMEOUT;
         loop {
             // The leader may have placed another before it heard of the deletion.
-            for user in self.users(plan).await? {
+            for user in self.users(plan, is_meant).await? {
                 self.end_pod(&user).await?;
             }
             let mut left = None;
-            let old_pods = bare_pods.iter().map(|step| &step.key);
+            let is_user = |pod: &&Step| {
+                named_by(&pod.object()["spec"]).iter().any(|name| returning.iter().any(|step| step.name.name == *name))
+            };
+            let old_pods: Vec<&ObjectKey> = bare_pods.iter().filter(is_user).map(|step| &step.key).collect();
             for key in returning.iter().filter_map(|step| step.replaces.as_ref()).chain(old_pods) {
                 if self.exists(key).await? {
                     left = Some(Name::of(key));
@@ -231,7 +238,11 @@ impl Undo {
         let rendered = self.shell.backend.get(reference(&step.name)).await?;
         let Some(rendered) = rendered.filter(|it| it.key.as_ref() == Some(present)) else { return Ok(()) };
         let options = json!({"preconditions": {"uid": rendered.value["metadata"]["uid"]}});
-        match self.send(step, Vec::new(), Method::DELETE, &step.path(), &options).await {
+        let mut deletion = step.clone();
+        if matches!(step.data, Some(Data::Converted(_))) && *present == step.key {
+            deletion.manager = (CONVERTER.to_owned(), Operation::Update);
+        }
+        match self.send(&deletion, Vec::new(), Method::DELETE, &step.path(), &options).await {
             Err(status) if status.code != 404 => {
                 for set in makers {
                     self.note(set, Awaited::clear(&step.name.name)).await?;

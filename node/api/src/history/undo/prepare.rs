@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::Method;
 use skein_crdt_state::{Edit, ObjectKey, Scalar};
 use skein_history::report::{Item, Undone};
-use skein_history::undo::{Action, Plan, Step};
+use skein_history::undo::{Action, Data, Plan, Step};
 use skein_history::{Name, Object, Operation};
 use skein_images::{Earlier, Tag};
 use skein_kube::status::Status;
@@ -21,7 +21,6 @@ use crate::shell::now_ms;
 /// An undo that is ready to be made.
 pub(super) struct Prepared {
     pub(super) plan: Plan,
-    pub(super) undone: Undone,
     /// For each claim that returns, the StatefulSets that would make an empty one.
     pub(super) makers: BTreeMap<Name, Vec<ObjectKey>>,
     /// The pods that have to restart, and that no workload makes again.
@@ -43,12 +42,14 @@ pub(super) struct Subject<'a> {
     item: Item,
     /// Set if only this claim of it is meant.
     claim: Option<&'a Object>,
+    with_data: bool,
 }
 
 impl Subject<'_> {
     pub(super) fn plan(&self, view: &View) -> Plan {
         match self.claim {
             Some(claim) => view.history.bring_back(self.operation, claim),
+            None if self.with_data => view.history.undo_with_data(self.operation),
             None => view.history.undo(self.operation),
         }
     }
@@ -67,7 +68,7 @@ impl Undo {
             && may_read(claim)
             && let Some(item) = view.history.item(operation, &|object| object.key == claim.key)
         {
-            return Ok(Subject { operation, item, claim: Some(claim) });
+            return Ok(Subject { operation, item, claim: Some(claim), with_data: false });
         }
         // The administrator has one name in a kubeconfig and another on the socket.
         let is_own = |other: &str| other == user || [other, &user].iter().all(|name| [ADMIN, ROOT].contains(name));
@@ -81,10 +82,10 @@ impl Undo {
                 format!("the operation {} concerns objects that you may not read; ask an administrator", item.id);
             return Err(Status::new(403, "Forbidden", message));
         }
-        Ok(Subject { operation, item, claim: None })
+        Ok(Subject { operation, item, claim: None, with_data: self.request.with_data })
     }
 
-    pub(super) async fn prepare(&mut self) -> Result<Prepared, Status> {
+    pub(super) async fn prepare(&mut self) -> Result<(Prepared, Undone), Status> {
         let view = self.view().await?;
         let subject = self.subject(&view)?;
         let mut plan = subject.plan(&view);
@@ -99,20 +100,26 @@ impl Undo {
         self.request.id.get_or_insert_with(|| subject.item.id.clone());
         self.session.undoes = Some(subject.item.id.clone());
         self.wait_instead_before_upgrade(&mut plan).await?;
+        let mut refused = Vec::new();
         for step in std::mem::take(&mut plan.steps) {
             // Volumes come before claims, so a claim is checked against those that can return.
             match self.check(&view, &plan, &step).await {
                 Ok(true) => plan.steps.push(step),
                 Ok(false) => {}
-                Err(why) => plan.missing.push(format!("{}: {why}", step.name)),
+                Err(why) => {
+                    plan.missing.push(format!("{}: {why}", step.name));
+                    refused.push(step);
+                }
             }
         }
+        refused.iter().for_each(|step| view.history.spare_for(step, &mut plan));
         let volumes = self.check_volumes(&view, &mut plan).await;
         let images = self.check_images(&mut plan, subject.operation).await?;
         let (restarts, bare_pods) = self.check_pods(&view, &mut plan).await?;
         let returning = plan.steps.iter().filter(|step| step.brings_claim());
         let makers = returning.map(|step| (step.name.clone(), view.history.makers_of(&step.name))).collect();
         let undone = Undone {
+            snapshots: view.history.earlier_data(subject.operation, &plan),
             operation: subject.item,
             steps: plan.steps.iter().map(Into::into).collect(),
             left_alone: plan.left_alone.clone(),
@@ -124,7 +131,7 @@ impl Undo {
             pending: Vec::new(),
             whole: Some(false),
         };
-        Ok(Prepared { plan, undone, makers, bare_pods, images })
+        Ok((Prepared { plan, makers, bare_pods, images }, undone))
     }
 
     /// People who share a kubeconfig have one name, and so one last operation.
@@ -149,6 +156,9 @@ impl Undo {
             if !view.allows(verb, &step.name, &step.name.namespace) {
                 return Err(format!("you may not {verb} it"));
             }
+        }
+        if let (Some(Data::Earlier(snapshot, _)), Some(data)) = (&step.data, self.shell.backend.claim_data()) {
+            return data.check_snapshot(snapshot.clone()).await.map(|()| true).map_err(|it| it.to_string());
         }
         // The data of a claim that still exists is not in the trash yet.
         let exists = plan.terminating.contains(&step.name) || step.replaces.as_ref() == Some(&step.key);

@@ -9,7 +9,7 @@ use crate::cluster::{self, CLAIM, Record, annotation, name_of, summary_of};
 use crate::files::{Entry, Files};
 use crate::json::Json as _;
 use crate::names::{ENGINE, EXTERNAL, HOSTNAME, IMPORTING, ONE_OFF, VOLUME};
-use crate::plan::Step;
+use crate::plan::{Step, claims_of};
 use crate::problem::Problem;
 use crate::translate::Translation;
 
@@ -115,16 +115,26 @@ impl Planner<'_> {
             return self.report.error(self.project.problem(path, what));
         }
         let mut warn = |what: String| self.report.warn(self.project.problem(path, what));
-        let [has, class] = [old, wanted].map(|claim| &claim["spec"]["storageClassName"]);
-        if !class.is_null() && class != has {
-            warn(format!("stays in the class {has}; to move its data, back it up and restore it"));
+        let [has, class] = [old, wanted].map(|claim| claim["spec"]["storageClassName"].text());
+        let differs = !class.is_empty() && class != has;
+        if differs && self.request.replicated && old["status"]["phase"] == "Bound" {
+            self.steps.push(Step::Convert(old.clone(), class.to_owned()));
+        } else if differs {
+            let claim = format!("{}/{}", self.cluster.namespace, name_of(old));
+            warn(format!("stays in the class {has}; to move its data: skein volume convert {claim} --to {class}"));
         }
         if let Some(was) = earlier {
             warn(format!("still has the data of {was}"));
         }
         let mut of_docker = self.request.docker_volumes.iter().map(|one| one.place.as_ref().unwrap_or(&one.name));
-        if self.request.old_volumes == OldVolumes::Import && of_docker.any(|one| Some(one.as_str()) == volume) {
-            warn("exists already, so nothing is copied into it; down -v deletes it".to_owned());
+        match of_docker.find(|one| Some(one.as_str()) == volume) {
+            Some(_) if self.request.old_volumes == OldVolumes::Import => {
+                warn("exists already, so nothing is copied into it; down -v deletes it".to_owned());
+            }
+            Some(name) if !name.contains(':') => warn(format!(
+                "Docker's volume {name} does not have this data, so docker run -v {name} sees old files; use skein compose run -v, and remove it once you no longer need it"
+            )),
+            _ => {}
         }
         let external = annotation(wanted, EXTERNAL);
         if annotation(old, EXTERNAL) != external {
@@ -145,6 +155,11 @@ impl Planner<'_> {
         }
         if let Some(old) = old.filter(|old| annotation(old, IMPORTING).is_none()) {
             return self.keep(old, wanted, &path);
+        }
+        let is_mounted = self.cluster.workloads().flat_map(claims_of).any(|mounted| mounted == name);
+        if old.is_none() && is_mounted && self.request.old_volumes == OldVolumes::Ask {
+            let next = "if an undo or a conversion was interrupted, run that again; else see skein trash";
+            return self.report.error(problem(format!("is gone; {next}, or begin without it with --empty-volumes")));
         }
         if volume.contains(':')
             && self.cluster.own().any(|one| annotation(one, VOLUME) == Some(volume) && name_of(one) != name)

@@ -104,8 +104,7 @@ impl<'v> Volumes<'v> {
         }
         // A class of replicated volumes may be called `standard`.
         let is_replicated = self.view.policies.classes.get(claim.request.class.as_deref()).copies.is_some();
-        let replicated =
-            || "its class is replicated, which needs ReadWriteOnce and a majority of the voters".to_owned();
+        let replicated = || "its class is replicated, which needs a majority of the voters".to_owned();
         claim.why_pending().or_else(|| is_replicated.then(replicated))
     }
 

@@ -251,6 +251,11 @@ impl<'v> Volumes<'v> {
         if volume.targets().len() < volume.note.count {
             sentences.push(format!("It should have {} copies, but no other node can take one.", volume.note.count));
         }
+        let users = self.users_of(&volume.key.name_key());
+        if users.len() > 1 && users.iter().any(|user| user.node.is_none()) {
+            let kept_apart = "one that anti-affinity, a selector or a DaemonSet keeps from there waits";
+            sentences.push(format!("All its pods must run on one node, so {kept_apart}; they need a share on a NAS."));
+        }
         sentences.extend(self.explain_sites(volume, record));
         let unreachable = volume.why_unreachable(|node| !view.is_lost(node), |node| view.node_name(node));
         sentences.extend(unreachable.map(|why| format!("It cannot be used: {why}")));

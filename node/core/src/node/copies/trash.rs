@@ -57,6 +57,8 @@ pub struct Heir {
     pub from: ObjectKey,
     /// Whether it is replicated.
     pub is_copied: bool,
+    /// If so, the size that it asks for, in bytes.
+    pub bytes: u64,
 }
 
 impl Node {
@@ -102,6 +104,12 @@ impl Node {
             tombstones: self.tombstones_of_data(claim, volumes.get(claim)),
         };
         Review { policy: self.data_policy(), running_ms, items: claims.iter().map(item).collect() }
+    }
+
+    /// Whether this node keeps deleted data at all.
+    #[must_use]
+    pub fn keeps_deleted_data(&self) -> bool {
+        self.config.trash_days > 0
     }
 
     /// `None` until this node has compared its state with a peer's, or given up waiting for one with its own intact.
@@ -164,7 +172,8 @@ impl Node {
                 claim.node == Some(self.me) && claim.folder.round == 0 && !claim.folder.was_made
             }
         };
-        waits.then(|| Heir { claim: object.key().clone(), from: revived.from, is_copied: copied.is_some() })
+        let bytes = copied.map_or(0, |volume| volume.bytes);
+        waits.then(|| Heir { claim: object.key().clone(), from: revived.from, is_copied: copied.is_some(), bytes })
     }
 
     /// The live claim with the namespace and the name of another, whose namespace may have been deleted too.

@@ -103,17 +103,21 @@ impl Node {
 
     /// Reports that containers were ended because the folder of a claim or PersistentVolume was replaced.
     pub fn report_replaced_folder(&mut self, now: Now, key: &ObjectKey) {
+        let name = &self.config.name;
+        let message = format!("its folder on {name} was replaced, so the containers that had the old one were killed");
+        self.report_claim(now, key, "FolderReplaced", message);
+    }
+
+    /// Reports a warning about a claim or PersistentVolume.
+    pub fn report_claim(&mut self, now: Now, key: &ObjectKey, reason: &str, message: String) {
         self.event(Event {
             kind: key.kind().to_string(),
             namespace: key.namespace().unwrap_or_default().to_owned(),
             name: key.name().to_owned(),
             uid: key.uid(&self.config.cluster).to_string(),
             warning: true,
-            reason: "FolderReplaced".into(),
-            message: format!(
-                "its folder on {} was replaced, so the containers that had the old one were killed",
-                self.config.name
-            ),
+            reason: reason.into(),
+            message,
             source: "agent".into(),
             first_ms: now.wall_ms,
             last_ms: now.wall_ms,

@@ -14,6 +14,8 @@
 //! 8. A claim whose PersistentVolume has outlived it is bound to that again.
 //! 9. If the name is in use, that claim is deleted first. A StatefulSet would make an empty one at once, so it gets a note, [`Awaited`].
 //! 10. If the other side of a partition has created the claim too, the folder that came back counts. See [`Flag::Returned`].
+//! 11. The new claim may have another [`Form`], which is how a claim is converted. That node then copies the data within its trash
+//!     first, and gives out the copy once it has compared it. It tries until it succeeds or the claim is replaced again.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +63,26 @@ impl Revived {
     #[must_use]
     pub fn edit(&self) -> Edit {
         Edit::set(&format!("{NOTE_PREFIX}{NOTE}"), Scalar::str(&format!("{} {}", self.node, self.from)))
+    }
+}
+
+/// The kind of volume that skein provisions for a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// A folder on one node.
+    Folder,
+    /// A replicated volume with so many copies.
+    Copies(usize),
+}
+
+impl Form {
+    /// The notes of a new claim of this form that gets its data from a trash.
+    #[must_use]
+    pub fn edits(self, source: &Revived) -> Vec<Edit> {
+        match self {
+            Form::Folder => vec![source.edit(), VolumeClaim::bind(&source.node), Flag::Local.set(true)],
+            Form::Copies(count) => vec![source.edit(), Note { count, ..Note::default() }.edit()],
+        }
     }
 }
 

@@ -46,7 +46,7 @@ fn largest(entries: &Entries) -> Option<u64> {
 }
 
 impl Daemon {
-    pub(super) async fn outlook_of(&self, claim: Former) -> Result<Outlook, DataError> {
+    pub(in crate::daemon::claims) async fn outlook_of(&self, claim: Former) -> Result<Outlook, DataError> {
         let known = claim.clone();
         let looked = self.ask(move |node, _| (place_of(node, &known), Members::of(node), node.release()));
         let (place, members, release) = looked.await.map_err(stopped)?;

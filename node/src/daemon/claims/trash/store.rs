@@ -23,6 +23,8 @@ use skein_model::objects::volume_claim::trash::{Entry, Stage};
 
 /// Its directory. No claim's folder or copy begins with a dot.
 const FOLDER: &str = ".trash";
+/// That of the snapshots from before updates, which are kept in the same way.
+const SNAPSHOTS: &str = ".snapshots";
 const ENTRY: &str = "entry.json";
 const STAY: &str = "stay.json";
 const DATA: &str = "data";
@@ -30,22 +32,22 @@ const DROPPED: &str = "dropped";
 
 /// One trash. All methods wait for the disk.
 #[derive(Debug, Clone)]
-pub(super) struct Trash {
+pub(in crate::daemon::claims) struct Trash {
     dir: PathBuf,
 }
 
 /// An entry as it is on the disk.
 #[derive(Debug, Clone)]
-pub(super) struct Stored {
+pub(in crate::daemon::claims) struct Stored {
     /// Its claim's uid.
-    pub(super) id: String,
-    pub(super) entry: Entry,
-    pub(super) stay: Option<Stay>,
+    pub(in crate::daemon::claims) id: String,
+    pub(in crate::daemon::claims) entry: Entry,
+    pub(in crate::daemon::claims) stay: Option<Stay>,
 }
 
 impl Stored {
     /// What the core is asked about it.
-    pub(super) fn for_review(&self) -> (ObjectKey, Option<Stay>) {
+    pub(in crate::daemon::claims) fn for_review(&self) -> (ObjectKey, Option<Stay>) {
         (self.entry.claim.clone(), self.stay)
     }
 }
@@ -58,15 +60,65 @@ fn turn() -> MutexGuard<'static, ()> {
 
 impl Trash {
     /// The trash for what is in `parent`. It is inside that, which may be a disk of its own. Makes nothing yet.
-    pub(super) fn within(parent: &Path) -> Self {
+    pub(in crate::daemon::claims) fn within(parent: &Path) -> Self {
         Trash { dir: parent.join(FOLDER) }
+    }
+
+    /// The same for snapshots.
+    pub(in crate::daemon::claims) fn of_snapshots(parent: &Path) -> Self {
+        Trash { dir: parent.join(SNAPSHOTS) }
+    }
+
+    /// The one of the same kind within another parent.
+    pub(in crate::daemon::claims) fn beside(&self, parent: &Path) -> Self {
+        if self.dir.ends_with(SNAPSHOTS) { Self::of_snapshots(parent) } else { Self::within(parent) }
+    }
+
+    /// One entry, unless it is missing or damaged.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub(in crate::daemon::claims) fn entry(&self, id: &str) -> io::Result<Option<Entry>> {
+        let _turn = turn();
+        read(&self.dir.join(id))
+    }
+
+    /// Where an entry's data is. It stays there only while a claim waits for it.
+    pub(in crate::daemon::claims) fn data(&self, id: &str) -> PathBuf {
+        self.dir.join(id).join(DATA)
+    }
+
+    /// Moves an entry's data to another trash of the same parent, as the entry `new_id`. Its own entry goes.
+    ///
+    /// # Errors
+    /// As [`Trash::put`].
+    pub(in crate::daemon::claims) fn hand_over(
+        &self,
+        id: &str,
+        to: &Trash,
+        new_id: &str,
+        entry: &Entry,
+    ) -> io::Result<()> {
+        to.put(new_id, entry, &self.data(id))?;
+        let _turn = turn();
+        remove_if_empty(&self.dir.join(id))
+    }
+
+    /// Deletes a snapshot that newer ones have replaced, if it is here.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub(in crate::daemon::claims) fn remove_old_snapshot(&self, id: &str) -> io::Result<()> {
+        let dir = self.dir.join(id);
+        if_there(rename(&dir.join(DATA), &dir.join(DROPPED)))?;
+        Ok(remove_tree(&dir, skein_folders::Reason::OldSnapshot)?)
     }
 
     /// Moves data in, which nothing may write to.
     ///
     /// # Errors
     /// When the disk fails or is full, or `source` is a mount point. It can be tried again.
-    pub(super) fn put(&self, id: &str, entry: &Entry, source: &Path) -> io::Result<()> {
+    pub(in crate::daemon::claims) fn put(&self, id: &str, entry: &Entry, source: &Path) -> io::Result<()> {
         let (_turn, dir) = (turn(), self.dir.join(id));
         if is_mount_point(source)? {
             return Err(RemoveError::Mounted(vec![source.to_owned()]).into());
@@ -86,7 +138,7 @@ impl Trash {
     ///
     /// # Errors
     /// When the disk or `prepare` fails, or the target has data. It can be tried again.
-    pub(super) fn take(
+    pub(in crate::daemon::claims) fn take(
         &self,
         id: &str,
         heir: &ObjectKey,
@@ -104,7 +156,7 @@ impl Trash {
     ///
     /// # Errors
     /// When the disk fails.
-    pub(super) fn entries(&self) -> io::Result<Vec<Stored>> {
+    pub(in crate::daemon::claims) fn entries(&self) -> io::Result<Vec<Stored>> {
         let (_turn, mut entries) = (turn(), Vec::new());
         for id in self.ids()? {
             let dir = self.dir.join(&id);
@@ -118,7 +170,7 @@ impl Trash {
     }
 
     /// The room that an entry's data takes, in bytes.
-    pub(super) fn size(&self, id: &str) -> u64 {
+    pub(in crate::daemon::claims) fn size(&self, id: &str) -> u64 {
         size::of(&self.dir.join(id).join(DATA))
     }
 
@@ -126,7 +178,7 @@ impl Trash {
     ///
     /// # Errors
     /// When the disk fails.
-    pub(super) fn measure(&self, id: &str) -> io::Result<()> {
+    pub(in crate::daemon::claims) fn measure(&self, id: &str) -> io::Result<()> {
         let dir = self.dir.join(id);
         let bytes = Some(self.size(id));
         let _turn = turn();
@@ -137,7 +189,7 @@ impl Trash {
     ///
     /// # Errors
     /// When the disk fails.
-    pub(super) fn set_stay(&self, id: &str, stay: Stay) -> io::Result<()> {
+    pub(in crate::daemon::claims) fn set_stay(&self, id: &str, stay: Stay) -> io::Result<()> {
         let _turn = turn();
         if_there(write(&self.dir.join(id), STAY, &stay)).map(drop)
     }
@@ -146,7 +198,7 @@ impl Trash {
     ///
     /// # Errors
     /// When the disk fails. [`Trash::tidy`] deletes what is left, and names the mounts.
-    pub(super) fn drop_data(&self, id: &str, reason: Reason) -> io::Result<bool> {
+    pub(in crate::daemon::claims) fn drop_data(&self, id: &str, reason: Reason) -> io::Result<bool> {
         let dir = self.dir.join(id);
         let renamed = {
             let _turn = turn();
@@ -162,7 +214,7 @@ impl Trash {
     ///
     /// # Errors
     /// As [`Trash::drop_data`], and when something is mounted in the data.
-    pub(super) fn remove(&self, id: &str, reason: Reason) -> io::Result<bool> {
+    pub(in crate::daemon::claims) fn remove(&self, id: &str, reason: Reason) -> io::Result<bool> {
         let had_data = self.drop_data(id, reason)?;
         let _turn = turn();
         remove_if_empty(&self.dir.join(id)).map(|()| had_data)
@@ -170,7 +222,7 @@ impl Trash {
 
     /// Finishes what a crash or a mount has left half deleted, and returns what is wrong. Data whose entry is damaged stays, since
     /// nothing says that it may go.
-    pub(super) fn tidy(&self) -> Vec<io::Error> {
+    pub(in crate::daemon::claims) fn tidy(&self) -> Vec<io::Error> {
         let tidy = |dir: PathBuf| -> io::Result<()> {
             remove_tree(&dir.join(DROPPED), skein_folders::Reason::Resumed)?;
             let _turn = turn();
@@ -198,7 +250,7 @@ impl Trash {
     ///
     /// # Errors
     /// When it never had an entry, or the disk fails.
-    pub(super) fn is_too_full(&self) -> io::Result<bool> {
+    pub(in crate::daemon::claims) fn is_too_full(&self) -> io::Result<bool> {
         let disk = nix::sys::statvfs::statvfs(&self.dir)?;
         Ok(skein_claims::is_too_full(disk.blocks().saturating_sub(disk.blocks_free()), disk.blocks_available()))
     }

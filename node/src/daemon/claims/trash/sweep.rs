@@ -8,6 +8,7 @@ use std::path::Path;
 use skein_claims::{Fate, Reason, Review, Room, Stay};
 use skein_crdt_state::ObjectKey;
 use skein_folders::remove_tree;
+use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
 use skein_model::objects::volume_claim::trash::Entry;
 use tokio::runtime::Handle;
 use tracing::warn;
@@ -23,7 +24,10 @@ pub(super) fn review(core: &CoreHandle, claims: Vec<(ObjectKey, Option<Stay>)>) 
 
 /// Reports that data was dropped before its time.
 fn report_dropped(core: &CoreHandle, claim: &ObjectKey, reason: Reason) {
-    let message = format!("the data of the deleted claim {} is dropped from the trash: {reason}", title(claim));
+    let message = match claim.owner().filter(|owner| owner.kind().as_str() == VOLUME_CLAIM_KIND) {
+        Some(owner) => format!("a snapshot of the claim {} is dropped: {reason}", title(&owner)),
+        None => format!("the data of the deleted claim {} is dropped from the trash: {reason}", title(claim)),
+    };
     warn!("{message}");
     let reported = core.query(move |node, now| node.report_trash(now, "TrashDropped", message));
     // It fails only while the daemon stops.

@@ -1,0 +1,53 @@
+//! The flags of `compose migrate`.
+
+use std::path::PathBuf;
+
+use skein_values::quantity::Quantity;
+
+use super::compose::Deploying;
+
+/// Flags of `compose migrate`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MigrateFlags {
+    /// Do not ask
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Only show what would move, and what would survive; this needs no cluster
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+    /// How a dry run is printed
+    #[arg(long, default_value = "table", value_parser = ["table", "json"], requires = "dry_run")]
+    pub(crate) format: String,
+    /// Write the data out again for Docker, and take the project down
+    #[arg(long, conflicts_with_all = ["keep_path", "format"])]
+    pub(crate) back: bool,
+    /// Leave this path on the machine, such as a folder that other programs fill
+    #[arg(long, value_name = "PATH", value_parser = absolute)]
+    pub(crate) keep_path: Vec<PathBuf>,
+    /// Leave larger folders on the machine
+    #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = size)]
+    pub(crate) max_size: u64,
+    /// Take over the project of this name, which was started from another folder
+    #[arg(long)]
+    pub(crate) adopt: bool,
+    /// Run without these attributes, which skein refuses
+    #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
+    pub(crate) ignore: Vec<String>,
+}
+
+impl MigrateFlags {
+    /// The flags of the `up` that follows.
+    pub(crate) fn deploying(&self) -> Deploying {
+        Deploying { adopt: self.adopt, ignore: self.ignore.clone(), ..Deploying::default() }
+    }
+}
+
+/// Without `.` and `..`, as the paths of a Compose file are.
+fn absolute(text: &str) -> std::io::Result<PathBuf> {
+    Ok(skein_compose::join(&std::env::current_dir()?, text))
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    let bytes = text.parse::<Quantity>().ok().and_then(|size| u64::try_from(size.units()).ok());
+    bytes.ok_or("write a size such as 500Gi")
+}

@@ -1,0 +1,99 @@
+//! The bounds of the snapshots that are taken before an update. They age and make room as data in a trash does, see [`crate::fate`].
+//!
+//! 1. An update must not be kept waiting for long, so a claim that is too large gets none.
+//! 2. A snapshot never pushes anything out of a trash. It is taken only well below [`MAX_DISK_PERCENT`], and goes first.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::MAX_DISK_PERCENT;
+
+/// The most data of a claim that gets snapshots unless it asks for another limit, in bytes.
+pub const DEFAULT_LIMIT_BYTES: u64 = 4 << 30;
+/// The most snapshots of one claim. A further one replaces the oldest.
+pub const MAX_PER_CLAIM: usize = 4;
+/// How full a snapshot may make its disk, in per cent.
+pub const MAX_PERCENT: u64 = MAX_DISK_PERCENT - 5;
+/// How long other containers that write to a folder may be paused for its snapshot.
+pub const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// The most data for which that is tried, in bytes.
+pub const MAX_PAUSED_BYTES: u64 = 256 << 20;
+/// How long a snapshot may take for each GiB of its limit, and at least.
+const SECONDS_PER_GIB: u64 = 15;
+const MIN_SECONDS: u64 = 60;
+
+/// Why a claim gets no snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Its node keeps no deleted data.
+    TrashOff,
+    /// It has more data than its limit.
+    TooLarge,
+    /// Its disk would be too full.
+    NoRoom,
+}
+
+/// What decides whether a claim gets a snapshot. Sizes are in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Facts {
+    /// The claim's data.
+    pub bytes: u64,
+    /// The claim's limit.
+    pub limit: u64,
+    /// What is used of its disk.
+    pub used: u64,
+    /// What is available there.
+    pub available: u64,
+    /// Whether its node has a trash.
+    pub has_trash: bool,
+}
+
+impl Facts {
+    /// What stands in the way, if anything does.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        let total = u128::from(self.used) + u128::from(self.available);
+        let is_too_full = (u128::from(self.used) + u128::from(self.bytes)) * 100 > total * u128::from(MAX_PERCENT);
+        let all = [
+            (!self.has_trash, Obstacle::TrashOff),
+            (self.bytes > self.limit, Obstacle::TooLarge),
+            (is_too_full, Obstacle::NoRoom),
+        ];
+        all.into_iter().find_map(|(holds, obstacle)| holds.then_some(obstacle))
+    }
+}
+
+/// For how long the snapshot of a claim with this limit may keep its pod waiting.
+#[must_use]
+pub fn timeout(limit_bytes: u64) -> Duration {
+    Duration::from_secs(limit_bytes.div_ceil(1 << 30).saturating_mul(SECONDS_PER_GIB).max(MIN_SECONDS))
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::TrashOff => f.write_str("trash-days is 0 on its machine"),
+            Obstacle::TooLarge => f.write_str("it has more data than its annotation skein.dev/snapshot-limit allows"),
+            Obstacle::NoRoom => write!(f, "its disk would be more than {MAX_PERCENT} % full"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_taken_only_within_its_limit_and_never_fills_a_disk_for_the_trash() {
+        let facts = Facts { bytes: 10, limit: 10, used: 70, available: 30, has_trash: true };
+        assert_eq!(facts.obstacle(), None);
+        assert_eq!(Facts { limit: 9, ..facts }.obstacle(), Some(Obstacle::TooLarge));
+        assert_eq!(Facts { has_trash: false, ..facts }.obstacle(), Some(Obstacle::TrashOff));
+        for used in 0..=90 {
+            let taken = Facts { used, available: 100 - used, ..facts }.obstacle().is_none();
+            assert_eq!(taken, used <= 70);
+            assert!(!taken || !crate::is_too_full(used + 10, 90 - used));
+        }
+        assert_eq!([DEFAULT_LIMIT_BYTES, 20 << 30].map(|limit| timeout(limit).as_secs()), [60, 300]);
+    }
+}

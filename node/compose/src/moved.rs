@@ -1,0 +1,140 @@
+//! Folders and files of the host that `migrate` has moved into claims.
+//!
+//! 1. The claim says which path it stands for. So the files stay as they are, and the mapping outlasts the project's record.
+//! 2. A mount of that path, or of one below it, gets the claim. A mount above it is refused, since it would show the stale original.
+//! 3. A note lies beside the original. No service starts on a path with a note: its claim is gone then, or another project's.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use skein_values::volumes::SINGLE_FILE;
+
+use crate::cluster::{CLAIM, Cluster, annotation, name_of};
+use crate::files::join;
+use crate::names::{MODIFIED, ONE_FILE, ORIGINAL, PATH};
+
+/// What belongs to the machine, with all below it.
+const SYSTEM_TREES: [&str; 19] = [
+    "/bin",
+    "/boot",
+    "/dev",
+    "/lib",
+    "/lib64",
+    "/proc",
+    "/run",
+    "/sbin",
+    "/sys",
+    "/tmp/.X11-unix",
+    "/usr/bin",
+    "/usr/lib",
+    "/usr/sbin",
+    "/usr/share",
+    "/var/lib/containerd",
+    "/var/lib/docker",
+    "/var/lib/skein",
+    "/var/log",
+    "/var/run",
+];
+/// The same, without what is below it.
+const SYSTEM_FOLDERS: [&str; 12] =
+    ["/", "/etc", "/home", "/media", "/mnt", "/opt", "/root", "/srv", "/tmp", "/usr", "/var", "/var/lib"];
+/// What the machine's own programs keep in `/etc`. People also make folders for their containers there.
+const SYSTEM_SETTINGS: [&str; 16] = [
+    "ca-certificates",
+    "docker",
+    "group",
+    "hostname",
+    "hosts",
+    "letsencrypt",
+    "localtime",
+    "machine-id",
+    "os-release",
+    "passwd",
+    "pki",
+    "resolv.conf",
+    "shadow",
+    "ssh",
+    "ssl",
+    "timezone",
+];
+
+/// Whether a path is the machine's own, and so never moves.
+pub(crate) fn is_of_system(path: &Path) -> bool {
+    SYSTEM_TREES.iter().any(|tree| path.starts_with(tree))
+        || SYSTEM_FOLDERS.iter().any(|folder| path == Path::new(folder))
+        || SYSTEM_SETTINGS.iter().any(|name| path.starts_with(Path::new("/etc").join(name)))
+}
+
+/// The note beside an original.
+#[must_use]
+pub fn note_beside(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".moved-to-skein");
+    name.into()
+}
+
+/// A claim that stands for a path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Moved {
+    pub(crate) claim: String,
+    pub(crate) path: PathBuf,
+    pub(crate) is_file: bool,
+}
+
+/// What a claim was copied from, on the project's home.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Original {
+    /// The claim.
+    pub claim: String,
+    /// The folder or the file, which may be that of a Docker volume.
+    pub path: PathBuf,
+    /// When it had last been modified then, in milliseconds since 1970; 0 if it did not exist.
+    pub modified_ms: u64,
+}
+
+impl Moved {
+    /// `folder` is the project's, on the computer whose paths are meant.
+    pub(crate) fn of(claim: &Value, folder: &Path) -> Option<Self> {
+        let path = join(folder, annotation(claim, PATH)?);
+        Some(Moved { claim: name_of(claim).to_owned(), path, is_file: annotation(claim, ONE_FILE).is_some() })
+    }
+
+    /// Where a path is in the claim, if it is; empty for all of it.
+    pub(crate) fn inner(&self, path: &Path) -> Option<PathBuf> {
+        let inner = path.strip_prefix(&self.path).ok()?;
+        Some(if self.is_file { SINGLE_FILE.into() } else { inner.to_owned() })
+    }
+}
+
+impl Cluster {
+    /// The project's claims, but for those that are being deleted.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &Value> {
+        self.own().filter(|one| one["kind"] == CLAIM && one["metadata"]["deletionTimestamp"].is_null())
+    }
+
+    pub(crate) fn moved(&self, folder: &Path) -> Vec<Moved> {
+        self.claims().filter_map(|claim| Moved::of(claim, folder)).collect()
+    }
+
+    /// The names of the project's claims.
+    #[must_use]
+    pub fn claim_names(&self) -> Vec<&str> {
+        self.claims().map(name_of).collect()
+    }
+
+    /// The claims that stand for paths, with those. `folder` is the project's.
+    #[must_use]
+    pub fn moved_paths(&self, folder: &Path) -> Vec<(String, PathBuf)> {
+        self.moved(folder).into_iter().map(|moved| (moved.claim, moved.path)).collect()
+    }
+
+    /// What `migrate` has copied.
+    #[must_use]
+    pub fn originals(&self) -> Vec<Original> {
+        let original = |claim: &Value| {
+            let modified_ms = annotation(claim, MODIFIED)?.parse().ok()?;
+            Some(Original { claim: name_of(claim).to_owned(), path: annotation(claim, ORIGINAL)?.into(), modified_ms })
+        };
+        self.claims().filter_map(original).collect()
+    }
+}

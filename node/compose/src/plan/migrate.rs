@@ -1,0 +1,367 @@
+//! `migrate`: which of a project's folders, files and volumes move to replicated claims.
+//!
+//! 1. A path moves unless it is the machine's own, is on a share, is very large, is another project's too, or is to be kept. What is
+//!    below one that stays for such a reason stays with it, since both must show the same files.
+//! 2. Each topmost path becomes one claim, and mounts below it become parts of that.
+//! 3. What would make a copy wrong is an obstacle, and all obstacles are known before anything stops: another writer, a socket or a
+//!    mount inside, and two names for the same files.
+//! 4. The record says how far a migration is. Until its services may have run on the copies, the originals count, and a migration that
+//!    was interrupted begins again.
+
+mod back;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use skein_values::copies::{CLASS, RESTORING_ANNOTATION};
+use skein_values::volumes::size_for;
+
+pub use self::back::{Export, Target, exports};
+use super::{DockerContainer, Request, claims_of, record};
+use crate::cluster::{self, CLAIM, Cluster, Record, annotation, name_of};
+use crate::files::{Entry, Files};
+use crate::json::Json as _;
+use crate::moved::is_of_system;
+use crate::names::{self, EXTERNAL, MODIFIED, ONE_FILE, ORIGINAL, PATH, VOLUME};
+use crate::problem::Problem;
+use crate::project::Project;
+use crate::survival::{Outlook, is_replicated, outlooks};
+use crate::translate::{Setting, host_paths, is_like_file, translate};
+
+/// The least size of the claim of a folder and of a file, in GiB. Claims are thin, so that takes no room.
+const FOLDER_GIB: u64 = 64;
+const FILE_GIB: u64 = 1;
+
+/// What a folder or a file has.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// The room that it takes.
+    pub bytes: u64,
+    /// Its files and folders.
+    pub entries: u64,
+    /// A socket in it.
+    pub socket: Option<PathBuf>,
+    /// A mount point in it.
+    pub mount: Option<PathBuf>,
+    /// Whether it is on a share of the network.
+    pub is_remote: bool,
+    /// A program of the machine that has one of its files open for writing.
+    pub writer: Option<String>,
+}
+
+/// The flags of `migrate`, and what is known of this machine.
+pub struct MigrateRequest<'a> {
+    /// As for the `up` that follows.
+    pub up: &'a Request,
+    /// The project with all its profiles, if that loads.
+    pub whole: Option<&'a Project>,
+    /// `--keep-path`, absolute.
+    pub keep: &'a [PathBuf],
+    /// `--max-size`, in bytes.
+    pub max_bytes: u64,
+    /// The host paths of other namespaces' pods here, each with its namespace.
+    pub foreign: &'a [(String, PathBuf)],
+    /// The folders of Docker's volumes, by their names.
+    pub mount_points: &'a BTreeMap<String, PathBuf>,
+    /// Looks at a path that exists.
+    pub survey: &'a dyn Fn(&Path) -> Result<Contents, String>,
+}
+
+/// What is copied into a new claim.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Part {
+    /// `folder`, `file` or `volume`.
+    pub kind: &'static str,
+    /// Its path as the files name it, or the volume's name.
+    pub title: String,
+    /// Where its files are.
+    pub path: PathBuf,
+    /// The room that they take; `None`: this user cannot see them.
+    pub bytes: Option<u64>,
+    /// Its claim, which waits for the data.
+    pub claim: Value,
+}
+
+impl Part {
+    /// The patch that ends the claim's wait, and notes when its original was last modified.
+    #[must_use]
+    pub fn filled(&self, modified_ms: u64) -> Value {
+        let noted = json!({RESTORING_ANNOTATION: null, ORIGINAL: self.path, MODIFIED: modified_ms.to_string()});
+        json!({"metadata": {"annotations": noted}})
+    }
+}
+
+/// What `migrate` will do.
+#[derive(Debug, Clone)]
+pub struct Migration {
+    /// What is copied.
+    pub parts: Vec<Part>,
+    /// The claims that exist, and get copies.
+    pub conversions: Vec<String>,
+    /// The paths that stay, each with the reason.
+    pub kept: Vec<(String, String)>,
+    /// What must be mended first.
+    pub obstacles: Vec<Problem>,
+    /// What else the user should know.
+    pub warnings: Vec<Problem>,
+    /// Whether each service survives afterwards.
+    pub services: BTreeMap<String, Outlook>,
+    /// The cluster as it is once the data is copied.
+    pub after: Cluster,
+    /// The project's record then.
+    pub record: Record,
+}
+
+/// Plans `migrate`. `cluster` must lack what an interrupted migration has left.
+///
+/// # Errors
+/// When the project is somebody else's, or skein refuses its files.
+pub fn migrate(
+    project: &Project,
+    files: &dyn Files,
+    cluster: &Cluster,
+    request: &MigrateRequest,
+) -> Result<Migration, Vec<Problem>> {
+    let mut record = record(project, files, cluster, request.up).map_err(|problem| vec![problem])?;
+    record.replicated = true;
+    record.home.get_or_insert_with(|| request.up.hostname.clone());
+    let starting = project.select(&request.up.services, true);
+    let (scale, renewed) = Default::default();
+    let setting = |cluster| Setting {
+        record: &record,
+        cluster,
+        is_at_home: false,
+        scale: &scale,
+        starting: &starting,
+        renewed: &renewed,
+    };
+    let mut planner = Planner { project, files, request, plan: Migration::of(cluster, &record) };
+    planner.paths(&host_paths(project, files, setting(cluster))?);
+    let with_paths = cluster.with(planner.plan.parts.iter().map(|part| part.claim.clone()));
+    let translation = translate(project, files, setting(&with_paths))?;
+    for claim in translation.objects.iter().filter(|one| one["kind"] == CLAIM) {
+        planner.volume(cluster, claim);
+    }
+    let mut plan = planner.plan;
+    let converted = plan.conversions.iter().filter_map(|name| cluster.find(CLAIM, name)).cloned().map(|mut claim| {
+        claim["spec"]["storageClassName"] = CLASS.into();
+        claim
+    });
+    plan.after = cluster.with(plan.parts.iter().map(|part| part.claim.clone()).chain(converted));
+    let is_new = |one: &Value| one["kind"] != CLAIM || plan.after.find(CLAIM, name_of(one)).is_none();
+    let started = plan.after.with(translation.objects.iter().filter(|one| is_new(one)).cloned());
+    plan.services = outlooks(&started);
+    plan.services.retain(|service, _| !project.service(service).is_null());
+    Ok(plan)
+}
+
+impl Migration {
+    fn of(cluster: &Cluster, record: &Record) -> Self {
+        let (parts, conversions, kept, obstacles, warnings, services) = Default::default();
+        Migration {
+            parts,
+            conversions,
+            kept,
+            obstacles,
+            warnings,
+            services,
+            after: cluster.clone(),
+            record: record.clone(),
+        }
+    }
+}
+
+/// Whether a workload has one of these claims, so that it may have written to it.
+#[must_use]
+pub fn mounts_any(cluster: &Cluster, claims: &BTreeSet<String>) -> bool {
+    cluster.workloads().flat_map(claims_of).any(|name| claims.contains(name))
+}
+
+/// Whether a container has been started on one of these claims.
+#[must_use]
+pub fn has_run_on(cluster: &Cluster, claims: &BTreeSet<String>) -> bool {
+    let users = cluster.workloads().filter(|one| claims_of(one).any(|name| claims.contains(name)));
+    let mut statuses =
+        users.flat_map(|one| cluster.pods(name_of(one))).flat_map(|pod| pod["status"]["containerStatuses"].items());
+    statuses.any(|one| !one["state"]["waiting"].is_object() || one["lastState"]["terminated"].is_object())
+}
+
+struct Planner<'a> {
+    project: &'a Project,
+    files: &'a dyn Files,
+    request: &'a MigrateRequest<'a>,
+    plan: Migration,
+}
+
+fn overlap(one: &Path, other: &Path) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}
+
+impl Planner<'_> {
+    /// A path as the files would name it.
+    fn shown(&self, path: &Path) -> String {
+        match path.strip_prefix(&self.project.folder) {
+            Ok(inner) if inner.as_os_str().is_empty() => ".".to_owned(),
+            Ok(inner) => format!("./{}", inner.display()),
+            Err(_) => path.display().to_string(),
+        }
+    }
+
+    /// Rules 1 and 2. In order, a folder comes before what is in it.
+    fn paths(&mut self, mounted: &BTreeSet<PathBuf>) {
+        let services = self.request.whole.into_iter().flat_map(|whole| whole.model["services"].entries());
+        let binds = services.flat_map(|(_, service)| service["volumes"].items()).filter(|one| one["type"] == "bind");
+        let above = binds.map(|one| PathBuf::from(one["source"].text())).filter(|path| !is_of_system(path));
+        let all: BTreeSet<PathBuf> =
+            above.filter(|path| mounted.iter().any(|inner| inner.starts_with(path))).chain(mounted.clone()).collect();
+        let mut tops: Vec<&PathBuf> = Vec::new();
+        for path in &all {
+            if is_of_system(path) || is_of_system(&self.files.real(path)) {
+                self.plan.kept.push((self.shown(path), "it is the machine's own".to_owned()));
+            } else if let Some(top) = tops.iter().find(|top| path.starts_with(top)) {
+                self.check_nested(top, path);
+            } else {
+                self.path(path, &tops);
+                tops.push(path);
+            }
+        }
+    }
+
+    /// A link in a folder may lead out of it, which a part of a volume cannot.
+    fn check_nested(&mut self, top: &Path, path: &Path) {
+        let has_moved = self.plan.parts.iter().any(|part| part.path == top);
+        let leads_out = self.files.entry(path).is_some() && !self.files.real(path).starts_with(self.files.real(top));
+        if has_moved && leads_out {
+            let why = format!("{} is a link that leads out of it; mount what it stands for", self.shown(path));
+            self.refuse(top, &why);
+        }
+    }
+
+    fn refuse(&mut self, path: &Path, why: &str) {
+        let shown = self.shown(path);
+        self.plan.parts.retain(|part| part.path != path);
+        self.plan.obstacles.push(Problem::plain(format!("{shown} cannot move: {why}, or add --keep-path {shown}")));
+        self.plan.kept.push((shown, why.split(';').next().unwrap_or(why).to_owned()));
+    }
+
+    fn path(&mut self, path: &Path, others: &[&PathBuf]) {
+        let entry = self.files.entry(path);
+        let surveyed = entry.map_or(Ok(Contents::default()), |_| (self.request.survey)(path));
+        let contents = surveyed.as_ref().ok();
+        if let Some(why) = self.why_kept(path, entry, contents) {
+            return self.plan.kept.push((self.shown(path), why));
+        }
+        let real = self.files.real(path);
+        let twin = others.iter().find(|other| overlap(&self.files.real(other), &real));
+        let twin = twin
+            .map(|other| format!("by a link it has the same files as {}; mount both by one name", self.shown(other)));
+        if let Some(why) = twin.or_else(|| self.obstacle(&real, contents?)) {
+            return self.refuse(path, &why);
+        }
+        self.warn_of_readers(path, &real);
+        let is_file = entry.map_or_else(|| is_like_file(path), |entry| matches!(entry, Entry::File { .. }));
+        let title = self.shown(path);
+        let kind = if is_file { "file" } else { "folder" };
+        let own = names::label(&path.file_name().unwrap_or(path.as_os_str()).to_string_lossy());
+        let name = format!("{kind}-{}-{}", own[..own.len().min(24)].trim_end_matches('-'), names::hash(&title));
+        let mut claim = cluster::object(CLAIM, &self.plan.after.namespace, &name);
+        // To a release that knows no moved paths it is external, and so spared by `down -v`.
+        claim["metadata"]["annotations"] = json!({PATH: title, EXTERNAL: "true", ONE_FILE: is_file.then_some("true")});
+        let size = format!("{}Gi", if is_file { FILE_GIB } else { FOLDER_GIB });
+        claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": CLASS, "resources": {"requests": {"storage": size}}});
+        self.add(kind, title, path, surveyed, &crate::json::without_nulls(claim));
+    }
+
+    fn add(&mut self, kind: &'static str, title: String, path: &Path, found: Result<Contents, String>, claim: &Value) {
+        let mut claim = claim.clone();
+        claim["metadata"]["annotations"][RESTORING_ANNOTATION] = "migrate".into();
+        let size = &mut claim["spec"]["resources"]["requests"]["storage"];
+        let needed = found.as_ref().map_or(0, |it| size_for(it.bytes, it.entries).saturating_mul(2).div_ceil(1 << 30));
+        if size.text().strip_suffix("Gi").and_then(|gib| gib.parse::<u64>().ok()).is_some_and(|gib| gib < needed) {
+            *size = format!("{needed}Gi").into();
+        }
+        if let Err(why) = &found {
+            self.plan.obstacles.push(Problem::plain(format!("{title} cannot be read: {why}; run this with sudo")));
+        }
+        self.plan.parts.push(Part { kind, title, path: path.to_owned(), bytes: found.ok().map(|it| it.bytes), claim });
+    }
+
+    /// Rule 1.
+    fn why_kept(&self, path: &Path, entry: Option<Entry>, contents: Option<&Contents>) -> Option<String> {
+        let real = self.files.real(path);
+        let shares = |other: &PathBuf| !is_of_system(other) && overlap(&self.files.real(other), &real);
+        let stopped = self.others().filter(|one| !one.is_running && one.written.iter().any(shares));
+        let project = stopped.filter_map(|one| one.project.as_ref()).next();
+        let project = project.or_else(|| self.request.foreign.iter().find(|one| shares(&one.1)).map(|one| &one.0));
+        let is_socket =
+            path.extension().is_some_and(|end| end == "sock") || (entry == Some(Entry::Other) && contents.is_some());
+        Some(match (contents, project) {
+            _ if self.request.keep.iter().any(|kept| overlap(kept, path)) => "--keep-path names it".to_owned(),
+            _ if is_socket => "it is a socket or a device".to_owned(),
+            (_, Some(project)) => format!("the project {project} has it too"),
+            (Some(contents), _) if contents.is_remote => {
+                "it is on a share; if all machines mount that, name it in x-skein.everywhere".to_owned()
+            }
+            (Some(contents), _) if contents.bytes > self.request.max_bytes => "it has more than --max-size".to_owned(),
+            _ => return None,
+        })
+    }
+
+    /// Docker's containers of other projects, and of none.
+    fn others(&self) -> impl Iterator<Item = &DockerContainer> {
+        self.request.up.docker_containers.iter().filter(|one| one.project.as_ref() != Some(&self.project.name))
+    }
+
+    /// Rule 3.
+    fn obstacle(&self, real: &Path, contents: &Contents) -> Option<String> {
+        let writes = |other: &PathBuf| !is_of_system(other) && overlap(&self.files.real(other), real);
+        let is_it = |other: &PathBuf| other == real || writes(other);
+        if let Some(other) = self.others().find(|one| one.is_running && one.written.iter().any(is_it)) {
+            return Some(format!("Docker's container {0} writes to it; first: docker stop {0}", other.name));
+        }
+        let inside = |what: &str, path: &Path, next: &str| format!("{} is a {what}; {next}", path.display());
+        let writer = contents.writer.as_ref().map(|program| format!("the program {program} writes to it; stop that"));
+        writer
+            .or_else(|| Some(inside("mount point", contents.mount.as_ref()?, "unmount it")))
+            .or_else(|| Some(inside("socket", contents.socket.as_ref()?, "stop its program and remove it")))
+    }
+
+    fn warn_of_readers(&mut self, path: &Path, real: &Path) {
+        let reads = |other: &PathBuf| !is_of_system(other) && overlap(&self.files.real(other), real);
+        let readers = self.others().filter(|one| one.is_running && one.read.iter().any(reads));
+        let names = Vec::from_iter(readers.map(|one| one.name.as_str())).join(", ");
+        if !names.is_empty() {
+            let what = format!("Docker's {names} will go on reading {}, which no longer changes", self.shown(path));
+            self.plan.warnings.push(Problem::plain(format!("{what}; for backups, use skein backup")));
+        }
+    }
+
+    /// A volume that skein has is converted, and one that Docker has is copied. Any other is made by `up`.
+    fn volume(&mut self, cluster: &Cluster, wanted: &Value) {
+        let name = name_of(wanted);
+        if let Some(old) = cluster.find(CLAIM, name) {
+            let is_due = is_replicated(cluster, wanted) && !is_replicated(cluster, old);
+            return self.plan.conversions.extend(is_due.then(|| name.to_owned()));
+        }
+        let volume = annotation(wanted, VOLUME).unwrap_or("");
+        let mut all = self.request.up.docker_volumes.iter();
+        let Some(found) = all.find(|one| one.place.as_ref().unwrap_or(&one.name) == volume) else { return };
+        let twin = cluster.all(CLAIM).find(|other| annotation(other, VOLUME) == Some(volume) && !volume.contains(':'));
+        let why = match self.request.mount_points.get(&found.name) {
+            _ if twin.is_some() => "a claim has its data already, and a volume is one project's".to_owned(),
+            _ if !is_replicated(cluster, wanted) => "its class in x-skein is not replicated; remove that".to_owned(),
+            None => "it has a driver or options of its own; mount what it stands for instead".to_owned(),
+            Some(path) => {
+                let surveyed = (self.request.survey)(path);
+                // Nothing outside Docker connects to a socket in a volume.
+                let contents = surveyed.as_ref().ok().map(|it| Contents { socket: None, ..it.clone() });
+                match contents.and_then(|contents| self.obstacle(path, &contents)) {
+                    Some(why) => why,
+                    None => return self.add("volume", volume.to_owned(), path, surveyed, wanted),
+                }
+            }
+        };
+        self.plan.obstacles.push(Problem::plain(format!("the volume {volume} cannot move: {why}")));
+    }
+}

@@ -1,0 +1,121 @@
+//! `migrate --back`: where the data of each claim goes, so that Docker finds it.
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+use skein_values::volumes::SINGLE_FILE;
+
+use crate::cluster::{self, Cluster, annotation, name_of};
+use crate::json::Json as _;
+use crate::moved::Moved;
+use crate::names::{HOSTNAME, ONE_OFF, VOLUME};
+use crate::plan::Request;
+use crate::problem::Problem;
+use crate::project::Project;
+
+/// Where Docker looks for a claim's data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target {
+    /// A folder or a file.
+    Path(PathBuf),
+    /// One of its volumes, which may have to be made.
+    Volume {
+        /// Its name.
+        name: String,
+        /// Its key in the files, by which Docker Compose knows it. `None`: it has no name there.
+        key: Option<String>,
+    },
+}
+
+/// One claim that is written out.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Export {
+    /// The claim.
+    pub claim: Value,
+    /// A pod that has it mounted on this machine while it runs.
+    pub holder: Value,
+    /// Where its files are then, from the node's data directory.
+    pub source: PathBuf,
+    /// Where they go.
+    pub target: Target,
+    /// What the user must do for Docker to find them.
+    pub warning: Option<String>,
+}
+
+/// All of a project's claims that have data. `request` must be typed on a node.
+///
+/// # Errors
+/// When the data of one cannot come to this machine.
+pub fn exports(project: &Project, cluster: &Cluster, request: &Request) -> Result<Vec<Export>, Problem> {
+    let machine = request.machine.as_deref().unwrap_or(&request.hostname);
+    let mut all = Vec::new();
+    for claim in cluster.claims() {
+        let name = name_of(claim);
+        let Some(volume) = cluster.find("PersistentVolume", claim["spec"]["volumeName"].text()) else {
+            if claim["status"]["phase"] == "Pending"
+                && cluster.workloads().flat_map(crate::plan::claims_of).all(|it| it != name)
+            {
+                continue;
+            }
+            return Err(Problem::plain(format!(
+                "the volume {name} has no data yet; see: skein why pvc/{name} -n {}",
+                cluster.namespace
+            )));
+        };
+        if let Some(other) = cluster.machine_of(name).filter(|other| *other != machine) {
+            let convert = format!("skein volume convert {}/{name} --to copies", cluster.namespace);
+            return Err(Problem::plain(format!(
+                "the volume {name} is only on {other}; to let it come here: {convert}"
+            )));
+        }
+        let mut source = match (volume["spec"]["local"]["path"].as_str(), volume["spec"]["csi"]["driver"].text()) {
+            (Some(path), _) => PathBuf::from(path),
+            (None, skein_values::copies::PROVISIONER) => {
+                format!("mounts/{}/data", claim["metadata"]["uid"].text()).into()
+            }
+            // Docker mounts a share by itself.
+            _ => continue,
+        };
+        let moved = Moved::of(claim, &project.folder);
+        source.extend(moved.as_ref().filter(|moved| moved.is_file).map(|_| SINGLE_FILE));
+        let (target, warning) =
+            moved.map_or_else(|| volume_for(project, claim, request), |it| (Target::Path(it.path), None));
+        all.push(Export {
+            claim: claim.clone(),
+            holder: holder(&cluster.namespace, name, machine),
+            source,
+            target,
+            warning,
+        });
+    }
+    Ok(all)
+}
+
+/// Only a container knows which volume it has for a path without a name.
+fn volume_for(project: &Project, claim: &Value, request: &Request) -> (Target, Option<String>) {
+    let volume = annotation(claim, VOLUME).unwrap_or_else(|| name_of(claim));
+    if !volume.contains(':') {
+        let key = project.model["volumes"].entries().find(|one| one.1["name"] == volume).map(|one| one.0.clone());
+        return (Target::Volume { name: volume.to_owned(), key }, None);
+    }
+    if let Some(found) = request.docker_volumes.iter().find(|one| one.place.as_deref() == Some(volume)) {
+        return (Target::Volume { name: found.name.clone(), key: None }, None);
+    }
+    let name = format!("{}_{}", project.name, name_of(claim));
+    let warning = format!("Docker has no container for {volume}, so mount the external volume {name} there");
+    (Target::Volume { name, key: None }, Some(warning))
+}
+
+fn holder(namespace: &str, claim: &str, machine: &str) -> Value {
+    let mut pod = cluster::object("Pod", namespace, &format!("{claim}--export"));
+    pod["metadata"]["labels"][ONE_OFF] = "export".into();
+    pod["spec"] = json!({
+        "nodeSelector": {HOSTNAME: machine}, "terminationGracePeriodSeconds": 0, "automountServiceAccountToken": false,
+        "containers": [{
+            "name": "export", "image": "skein.dev/pause:1", "imagePullPolicy": "Never", "command": ["/pause"],
+            "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": true}],
+        }],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}],
+    });
+    pod
+}

@@ -1,0 +1,153 @@
+//! Gives a claim other data under its name: its own in another class, or that from before an update. Either is the claim's next
+//! incarnation, which takes its data from a trash. So the rules by which data comes back hold, and the present data is kept as displaced.
+//!
+//! 1. Only the user asks for the data from before an update, since it lacks all that was written later.
+//! 2. That claim is created after its workloads have their earlier images again, and never without them: the update would run again.
+//! 3. Both can be planned again after an interruption, also one between the end of the present claim and the creation of the next.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_crdt_state::Scalar;
+use skein_model::objects::volume_claim::revival::{Form, Revived};
+use skein_model::objects::volume_claim::snapshots::Snapshot;
+use skein_values::rank::Rank;
+use skein_values::volumes::FORMER_CLASS_ANNOTATION;
+
+use super::{Action, Plan, Planner, Step, main_manager, returns};
+use crate::lineage::{Lineage, notes_of};
+use crate::object::Fields;
+use crate::report::EarlierData;
+use crate::{History, Name, Object, Operation};
+
+/// The field manager that deletes a claim for its conversion. By it an interrupted conversion is found.
+pub const CONVERTER: &str = "skein-convert";
+const CLASS: &str = "spec.storageClassName";
+/// The fields that say where a claim's first data came from.
+const SOURCES: [&str; 3] = ["spec.dataSource", "spec.volumeName", "spec.selector"];
+
+/// The data of a claim that a step creates, if it is not simply that of the claim which returns.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Data {
+    /// That data, in this form.
+    Converted(Form),
+    /// A snapshot, with those of its updates that the undo takes back.
+    Earlier(Revived, Snapshot),
+}
+
+impl Step {
+    /// Whether it creates a claim with the data from before an update.
+    #[must_use]
+    pub fn brings_snapshot(&self) -> bool {
+        matches!(self.data, Some(Data::Earlier(..)))
+    }
+}
+
+impl History {
+    /// The claim whose data a conversion of this name concerns: the present one, unless a conversion has ended another and was interrupted.
+    #[must_use]
+    pub fn to_convert(&self, name: &Name) -> Option<&Object> {
+        let lineage = Lineage::of(&self.objects, &self.facts.cluster);
+        let is_interrupted = |claim: &&Object| {
+            claim.deletion().is_some_and(|write| claim.writes[write].message().manager == CONVERTER)
+                && lineage.last_with_data_of(claim).key == claim.key
+        };
+        self.objects.iter().filter(|it| it.name == *name).rfind(is_interrupted).or_else(|| self.current(name))
+    }
+
+    /// Plans that a claim gets another class, and perhaps another size.
+    #[must_use]
+    pub fn conversion(&self, claim: &Object, class: &str, form: Form, size: Option<&str>) -> Plan {
+        let mut step = self.successor(claim, Data::Converted(form));
+        let former = format!("metadata.annotations[\"{FORMER_CLASS_ANNOTATION}\"]");
+        if let Some(earlier) = step.wanted.insert(CLASS.into(), Scalar::str(class)) {
+            step.wanted.entry(former.as_str().into()).or_insert(earlier);
+        }
+        step.wanted.extend(size.map(|size| ("spec.resources.requests.storage".into(), Scalar::str(size))));
+        let volumes = Vec::from_iter(self.current(&claim.name).map(|present| self.ended(present, false)));
+        Plan { steps: vec![step], volumes, ..Plan::default() }
+    }
+
+    /// The step that creates a claim again as it is, in the place of whichever has its name.
+    fn successor(&self, claim: &Object, data: Data) -> Step {
+        let mut wanted: Fields = claim.before_deletion();
+        wanted.retain(|path, _| returns(path) && !SOURCES.iter().any(|source| path.starts_with(source)));
+        let replaces = self.current(&claim.name).map(|present| present.key.clone());
+        Step { replaces, data: Some(data), ..Step::new(Action::Create, claim, wanted, main_manager(claim)) }
+    }
+
+    /// The snapshots from before an operation's updates, for the report about a plan.
+    #[must_use]
+    pub fn earlier_data(&self, operation: &Operation, plan: &Plan) -> Vec<EarlierData> {
+        let report = |(name, (_, snapshot)): (&Name, (Revived, Snapshot))| {
+            let returns = plan.steps.iter().any(|step| step.name == *name && step.brings_snapshot());
+            Some(EarlierData {
+                about: name.into(),
+                taken_ms: snapshot.taken_ms,
+                bytes: snapshot.outcome.ok()?,
+                returns,
+            })
+        };
+        self.snapshots_before(operation).into_iter().filter_map(report).collect()
+    }
+
+    /// For each claim, its earliest snapshot before an update that an operation has made, with only those updates.
+    pub(super) fn snapshots_before(&self, operation: &Operation) -> BTreeMap<&Name, (Revived, Snapshot)> {
+        let mut changes = BTreeSet::new();
+        for (place, part) in &operation.parts {
+            let Object { name, writes, .. } = &self.objects[*place];
+            let own = part.writes.iter().filter(|_| name.rank() == Rank::Workload);
+            changes.extend(own.map(|write| (&*name.namespace, name.name.clone(), writes[*write].stamp.millis())));
+        }
+        let mut found = BTreeMap::new();
+        for claim in self.objects.iter().filter(|it| it.name.is_claim() && !changes.is_empty()) {
+            for mut snapshot in Snapshot::read(claim.fields.iter()) {
+                let namespace = &*claim.name.namespace;
+                snapshot.updates.retain(|it| changes.contains(&(namespace, it.workload.clone(), it.changed_ms)));
+                if !snapshot.updates.is_empty() {
+                    found.entry(&claim.name).or_insert((snapshot.source(&claim.key), snapshot));
+                }
+            }
+        }
+        found
+    }
+}
+
+impl Planner<'_> {
+    /// Adds the steps that give claims their snapshots.
+    pub(super) fn bring_snapshots(&mut self) {
+        let history = self.history;
+        let snapshots = history.snapshots_before(self.operation);
+        if snapshots.is_empty() {
+            let why = "no claim has a snapshot from before it, which is taken only when a new image starts";
+            self.plan.missing.push(format!("{why}; undo it without --with-data"));
+        }
+        for (name, (source, snapshot)) in snapshots {
+            let Some(last) = history.objects.iter().rfind(|it| it.name == *name) else { continue };
+            let has_it = notes_of(last).revived.is_some_and(|revived| revived.from == source.from);
+            if has_it && last.deleted_ms.is_none() && !self.is_ending(name) {
+                continue;
+            }
+            match self.obstacle(name, &snapshot) {
+                Some(why) => self.plan.missing.push(format!("{name}: {why}")),
+                None => {
+                    self.plan.steps.retain(|step| step.name != *name);
+                    self.plan.steps.push(history.successor(last, Data::Earlier(source, snapshot)));
+                }
+            }
+        }
+    }
+
+    fn obstacle(&self, claim: &Name, snapshot: &Snapshot) -> Option<String> {
+        if let Err(why) = &snapshot.outcome {
+            return Some(format!("no snapshot was taken before this update: {why}"));
+        }
+        if self.plan.steps.iter().any(|step| step.name == *claim && step.action != Action::Change) {
+            return Some("the operation has also created or deleted it".to_owned());
+        }
+        let is_updated = |name: &Name| {
+            name.namespace == claim.namespace && snapshot.updates.iter().any(|update| update.workload == name.name)
+        };
+        let workload = self.changed_since.iter().find(|name| is_updated(name))?;
+        Some(format!("{workload} was updated again since, and would migrate the data again; undo that first"))
+    }
+}

@@ -1,0 +1,222 @@
+//! The snapshots that a claim gets before an update, so that an undo can take the update back with its data.
+//!
+//! 1. A claim notes what each container of a workload has last run on it. A container of another template and another image is an
+//!    update. Neither alone is one: templates also change for a variable, and engines give one image different ids.
+//! 2. The updated container starts only after the snapshot and its note. So a snapshot that is interrupted is simply taken again, and
+//!    one that has failed never is: it could have migrated data.
+//! 3. A snapshot that was taken after a workload was changed stands for that change too. Services that share a claim get one.
+//! 4. The pods of an update never start on the data from before it, until their workload is changed again. An undo puts the earlier
+//!    template back, but they may outlast it for a moment.
+
+use serde::{Deserialize, Serialize};
+use skein_claims::snapshots::{DEFAULT_LIMIT_BYTES, MAX_PER_CLAIM};
+use skein_crdt_state::{Edit, Kind, LeafPath, ObjectKey, ObjectState, Scalar};
+use skein_gossip::NodeId;
+use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
+
+use super::revival::Revived;
+use crate::objects::quantity::Quantity;
+
+/// The kind in the key by which a trash knows a snapshot. No object has it.
+const KIND: &str = "Snapshot";
+/// What the notes begin with. A workload and its container follow, or the time of the snapshot.
+const RAN_NOTE: &str = "$ran.";
+const SNAPSHOT_NOTE: &str = "$before.";
+/// The note of rule 4: the keys of the templates' sets.
+const BARRED_NOTE: &str = "$barred";
+/// The note with the time of the last backup that had the claim.
+const BACKED_UP_NOTE: &str = "$backedUp";
+/// The most containers that a claim remembers, and the most updates of one snapshot. Further ones get no snapshots.
+const MAX_USERS: usize = 128;
+
+/// A container that is about to start with a claim that it may write to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Start {
+    /// The container's name.
+    pub container: String,
+    /// The engine's id of its image; empty if that is unknown.
+    pub image: String,
+    /// Its workload as it is now.
+    pub update: Update,
+}
+
+/// One change of a workload's template.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Update {
+    /// The workload's name. A Compose service keeps it if it becomes another kind.
+    pub workload: String,
+    /// When the template was last written, by the hybrid logical clock, in milliseconds.
+    pub changed_ms: u64,
+    /// The key of what owns the pod's slot, which stands for its template.
+    pub set: String,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Ran {
+    set: String,
+    image: String,
+}
+
+/// A snapshot, or the reason why there is none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Snapshot {
+    /// When it was begun, in milliseconds since the Unix epoch. No two of a claim have the same.
+    pub taken_ms: u64,
+    /// The node that has it.
+    pub node: NodeId,
+    /// The room that it takes, in bytes, or why it was not taken.
+    pub outcome: Result<u64, String>,
+    /// The updates that it comes before.
+    pub updates: Vec<Update>,
+}
+
+/// What must happen before a container starts.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Decision {
+    /// These notes are written, if there are any.
+    Note(Vec<Edit>),
+    /// A snapshot is taken, which has this time at least. Then [`Snapshot::notes`] are written.
+    Take(u64),
+    /// It does not start, by rule 4.
+    Barred,
+}
+
+impl Update {
+    /// The change that a workload's template has last had, for a pod in one of its sets.
+    #[must_use]
+    pub fn of(workload: &ObjectState, set: &ObjectKey) -> Self {
+        let template = workload.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
+        let changed = template.map(|(_, leaf)| leaf.stamp).max().unwrap_or_else(|| workload.born());
+        Update { workload: workload.key().name().to_owned(), changed_ms: changed.millis(), set: set.to_string() }
+    }
+
+    fn is(&self, other: &Update) -> bool {
+        self.workload == other.workload && self.changed_ms == other.changed_ms
+    }
+}
+
+impl Start {
+    fn path(&self) -> String {
+        format!("{RAN_NOTE}{}/{}", self.update.workload, self.container)
+    }
+
+    /// The note that it has run.
+    #[must_use]
+    pub fn note(&self) -> Edit {
+        json_note(&self.path(), &Ran { set: self.update.set.clone(), image: self.image.clone() })
+    }
+
+    /// Whether a claim knows anything that it has run.
+    #[must_use]
+    pub fn is_known_to(&self, claim: &ObjectState) -> bool {
+        claim.get(&self.path()).is_some()
+    }
+
+    /// What must happen to a claim first.
+    #[must_use]
+    pub fn decide(&self, claim: &ObjectState) -> Decision {
+        let barred: Option<Vec<String>> = claim.get(BARRED_NOTE).and_then(parse);
+        let is_changed_since = self.update.changed_ms > claim.born().millis();
+        if !is_changed_since && barred.is_some_and(|sets| sets.contains(&self.update.set)) {
+            return Decision::Barred;
+        }
+        let Some(ran) = claim.get(&self.path()).and_then(parse::<Ran>) else {
+            let has_room = claim.leaves().keys().filter(|path| path.starts_with(RAN_NOTE)).count() < MAX_USERS;
+            return Decision::Note(Vec::from_iter(has_room.then(|| self.note())));
+        };
+        if ran.set == self.update.set {
+            return Decision::Note(Vec::new());
+        }
+        if ran.image == self.image || limit_bytes(claim) == 0 {
+            return Decision::Note(vec![self.note()]);
+        }
+        match Snapshot::of(claim).pop() {
+            Some(mut last) if last.taken_ms >= self.update.changed_ms => {
+                if last.updates.len() < MAX_USERS && !last.updates.iter().any(|known| known.is(&self.update)) {
+                    last.updates.push(self.update.clone());
+                }
+                Decision::Note(vec![self.note(), json_note(&last.path(), &last)])
+            }
+            _ => Decision::Take(self.update.changed_ms),
+        }
+    }
+}
+
+impl Snapshot {
+    /// A claim's snapshots, the oldest first. Their data may have expired.
+    #[must_use]
+    pub fn of(claim: &ObjectState) -> Vec<Self> {
+        Self::read(claim.leaves().iter().map(|(path, leaf)| (path, &leaf.value)))
+    }
+
+    /// The same from a claim's leaves.
+    pub fn read<'a>(leaves: impl Iterator<Item = (&'a LeafPath, &'a Scalar)>) -> Vec<Self> {
+        let notes = leaves.filter(|(path, _)| path.starts_with(SNAPSHOT_NOTE));
+        let mut all: Vec<Self> = notes.filter_map(|(_, value)| parse(value)).collect();
+        all.sort_by_key(|snapshot| snapshot.taken_ms);
+        all
+    }
+
+    fn path(&self) -> String {
+        format!("{SNAPSHOT_NOTE}{}", self.taken_ms)
+    }
+
+    /// The notes of a new snapshot, and the `earlier` ones of its claim that it replaces.
+    #[must_use]
+    pub fn notes<'a>(&self, start: &Start, earlier: &'a [Snapshot]) -> (Vec<Edit>, &'a [Snapshot]) {
+        let replaced = &earlier[..(earlier.len() + 1).saturating_sub(MAX_PER_CLAIM)];
+        let mut edits = vec![start.note(), json_note(&self.path(), self)];
+        edits.extend(replaced.iter().map(|old| Edit::unset(&old.path())));
+        (edits, replaced)
+    }
+
+    /// Where its data is.
+    #[must_use]
+    pub fn source(&self, claim: &ObjectKey) -> Revived {
+        Revived { from: key(claim, &self.taken_ms.to_string()), node: self.node }
+    }
+
+    /// The note of rule 4, for a claim that begins with its data.
+    #[must_use]
+    pub fn bar_updates(&self) -> Edit {
+        json_note(BARRED_NOTE, &Vec::from_iter(self.updates.iter().map(|update| &update.set)))
+    }
+}
+
+/// The key by which a trash knows a snapshot of a claim.
+#[must_use]
+pub fn key(claim: &ObjectKey, name: &str) -> ObjectKey {
+    claim.child(&Kind::new(KIND), name, 1)
+}
+
+/// The most data for which a claim gets snapshots. The API refuses an annotation that is no quantity.
+#[must_use]
+pub fn limit_bytes(claim: &ObjectState) -> u64 {
+    let written = claim.get(&format!("metadata.annotations[\"{SNAPSHOT_LIMIT_ANNOTATION}\"]"));
+    let limit = written.and_then(|value| value.as_str()?.parse::<Quantity>().ok());
+    limit.map_or(DEFAULT_LIMIT_BYTES, Quantity::units)
+}
+
+/// When a backup last had a claim, in milliseconds since the Unix epoch.
+#[must_use]
+pub fn backed_up_ms(claim: &ObjectState) -> Option<u64> {
+    claim.get(BACKED_UP_NOTE).and_then(parse)
+}
+
+/// The edit that notes it.
+#[must_use]
+pub fn note_backup(at_ms: u64) -> Edit {
+    json_note(BACKED_UP_NOTE, &at_ms)
+}
+
+fn json_note(path: &str, value: &impl Serialize) -> Edit {
+    // Serializing texts and numbers cannot fail.
+    Edit::set(path, Scalar::str(&serde_json::to_string(value).unwrap_or_default()))
+}
+
+/// A note that cannot be read counts as none.
+fn parse<T: serde::de::DeserializeOwned>(note: &Scalar) -> Option<T> {
+    serde_json::from_str(note.as_str()?).ok()
+}

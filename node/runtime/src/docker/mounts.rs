@@ -1,0 +1,70 @@
+//! What a container mounts, as the engine takes it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bollard::Docker;
+use bollard::models::{Mount, MountBindOptions, MountBindOptionsPropagationEnum, MountType};
+use skein_model::cause::TAKING_SNAPSHOT;
+use skein_model::runtime::{ContainerSpec, Propagation, VolumeLocation};
+use tokio::task::spawn_blocking;
+
+use super::{DockerEngine, image, nfs};
+use crate::engine::StartError;
+
+impl DockerEngine {
+    /// Resolves mount sources without blocking other tasks.
+    pub(super) async fn mounts(&self, spec: &ContainerSpec) -> Result<Vec<Mount>, StartError> {
+        let (volumes, uid, mounts) = (Arc::clone(&self.volumes), Arc::clone(&spec.id.uid), spec.mounts.clone());
+        let sources = spawn_blocking(move || -> Result<Vec<PathBuf>, String> {
+            mounts.iter().map(|mount| volumes.source(&uid, mount)).collect()
+        });
+        let sources = sources.await.map_err(|error| StartError::create(error.to_string()))?;
+        let mount = |(mount, source): (&skein_model::runtime::Mount, PathBuf)| {
+            let source = source.into_os_string().into_string();
+            let source = source.map_err(|_| StartError::create("a volume's path is not valid UTF-8"))?;
+            if let VolumeLocation::Nfs(export) = &mount.place {
+                return nfs::mount(export, &source, &mount.path, mount.read_only).map_err(StartError::configure);
+            }
+            Ok(Mount {
+                typ: Some(MountType::BIND),
+                source: Some(source),
+                target: Some(mount.path.clone()),
+                read_only: Some(mount.read_only),
+                bind_options: propagation(mount.propagation),
+                ..Mount::default()
+            })
+        };
+        spec.mounts.iter().zip(sources.map_err(StartError::create)?).map(mount).collect()
+    }
+
+    /// Asks the daemon's gate about the claims that a container may write to. `source` is its image.
+    pub(super) async fn pass_gate(
+        &self,
+        docker: &Docker,
+        spec: &ContainerSpec,
+        source: &str,
+    ) -> Result<(), StartError> {
+        let written = spec.mounts.iter().filter(|mount| !mount.read_only);
+        let folders = written.filter_map(|mount| match &mount.place {
+            VolumeLocation::Host(path) if !path.starts_with('/') => Some(path.clone()),
+            _ => None,
+        });
+        let folders: Vec<String> = folders.collect();
+        let Some(gate) = self.gate.get().filter(|_| !folders.is_empty()) else { return Ok(()) };
+        let Some(id) = image::id(docker, source).await else {
+            return Err(StartError::create(format!("image \"{source}\" is not on this node")));
+        };
+        gate.check(spec, id, folders).await.map_err(|message| StartError { reason: TAKING_SNAPSHOT, message })
+    }
+}
+
+/// The engine's options for mount propagation; `None`: no propagation.
+fn propagation(asked: Propagation) -> Option<MountBindOptions> {
+    let propagation = match asked {
+        Propagation::None => return None,
+        Propagation::FromHost => MountBindOptionsPropagationEnum::RSLAVE,
+        Propagation::BothWays => MountBindOptionsPropagationEnum::RSHARED,
+    };
+    Some(MountBindOptions { propagation: Some(propagation), ..MountBindOptions::default() })
+}

@@ -1,0 +1,6 @@
+//! The labels of Compose projects that other parts of skein act on. They are stored, so they must never change.
+
+/// The label of a pod that `skein compose run` has made.
+pub const ONE_OFF_LABEL: &str = "compose.skein.dev/one-off";
+/// The label of all objects of a project. Its value is their namespace.
+pub const PROJECT_LABEL: &str = "compose.skein.dev/project";

@@ -1,0 +1,110 @@
+//! What the routes about the data of claims take and answer.
+
+use serde::{Deserialize, Serialize};
+
+/// The annotation of a claim with the most data for which it gets a snapshot before an update, such as `20Gi`. With `0` it gets none.
+pub const SNAPSHOT_LIMIT_ANNOTATION: &str = "skein.dev/snapshot-limit";
+/// The annotation of a converted claim with the class that it had first. Manifests may go on naming that.
+pub const FORMER_CLASS_ANNOTATION: &str = "skein.dev/former-class";
+
+/// What ext4 takes for itself in a new volume, in bytes, and for how many bytes it has one inode.
+const OVERHEAD_BYTES: u64 = 64 << 20;
+const BYTES_PER_INODE: u64 = 16 << 10;
+
+/// The room on a disk that a copy of so much data needs, in bytes.
+#[must_use]
+pub fn room_for(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 10).saturating_add(OVERHEAD_BYTES)
+}
+
+/// The smallest replicated volume that holds so much data in so many files, in bytes.
+#[must_use]
+pub fn size_for(bytes: u64, entries: u64) -> u64 {
+    bytes.saturating_add(bytes / 4).max(entries.saturating_mul(BYTES_PER_INODE + BYTES_PER_INODE / 10))
+}
+
+/// The data of one claim, as `/skein/v1/volumes` lists it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct VolumeUse {
+    /// The claim's namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// The room that its data takes on one machine; `None`: it has none, or its machine has not answered.
+    pub used_bytes: Option<u64>,
+    /// When a backup last had it, in milliseconds since the Unix epoch.
+    pub backed_up_ms: Option<u64>,
+    /// Why an update would get no snapshot of it now.
+    pub no_snapshot: Option<String>,
+    /// Set while its first data is being copied.
+    pub transfer: Option<Transfer>,
+}
+
+impl VolumeUse {
+    /// The warning for an update of a workload that has the claim.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let (name, why) = (&self.name, self.no_snapshot.as_ref()?);
+        Some(format!("the claim {name} gets no snapshot before this update, so no undo can bring its data back: {why}"))
+    }
+}
+
+/// A copy into a claim.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Transfer {
+    /// Whether all is written, and being compared with its source.
+    pub is_verifying: bool,
+    /// How much of that is done.
+    pub done_bytes: u64,
+    /// Roughly how much there is.
+    pub total_bytes: u64,
+    /// Why it has failed. Its source is as it was.
+    pub failure: Option<String>,
+}
+
+/// A request to `/skein/v1/fill`: copy a folder or a file of this machine into a new replicated claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct FillRequest {
+    /// The claim's namespace.
+    pub namespace: String,
+    /// Its name. It must have the annotation [`crate::copies::RESTORING_ANNOTATION`], and no data.
+    pub name: String,
+    /// What is copied. A folder becomes the volume, and a file is called [`SINGLE_FILE`] in it. `None`: the volume begins empty.
+    pub path: Option<std::path::PathBuf>,
+}
+
+/// The name of a file that has a volume to itself.
+pub const SINGLE_FILE: &str = "file";
+
+/// A request to `/skein/v1/convert`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct ConvertRequest {
+    /// The claim's namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// The class that it is to have.
+    pub class: String,
+    /// The size that it is to have, if not its present one.
+    pub size: Option<String>,
+    /// Only checks, and says what it would do.
+    pub dry_run: bool,
+}
+
+/// What a conversion would do, or has begun.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Conversion {
+    /// Whether the claim has yet to get that class.
+    pub is_needed: bool,
+    /// The room that its data takes, if that is known.
+    pub bytes: Option<u64>,
+    /// The names of the pods that are restarted.
+    pub restarts: Vec<String>,
+    /// What else the user should know.
+    pub warnings: Vec<String>,
+}

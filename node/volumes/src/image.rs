@@ -1,0 +1,88 @@
+//! The files in a copy that no worker serves: putting them into a new one, and reading them out of an old one.
+//!
+//! 1. Such a copy is mounted in a mount namespace of its own, which ends with the thread that made it. So a daemon that is killed leaves
+//!    no mount and no loop device.
+//! 2. Reading changes nothing. A file system whose journal must be replayed is cloned for that.
+//! 3. Nothing is read before all blocks have passed their checksums.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use skein_kernel::loop_device::LoopDevice;
+
+use crate::host::filesystem::{self, POD_DIR, Superblock};
+use crate::import::Import;
+use crate::mirror::Mirror;
+use crate::store::{DATA, Store};
+use crate::{BLOCK_BYTES, Host, State, invalid};
+
+/// What is done with the folder that pods see.
+pub type Visit<'a> = Box<dyn FnOnce(&Path) -> io::Result<()> + Send + 'a>;
+
+impl Import {
+    /// Makes a file system, and has `fill` write the files that pods will see. Slow.
+    ///
+    /// # Errors
+    /// When the disk or `fill` fails.
+    pub fn fill(&self, fill: Visit<'_>) -> io::Result<()> {
+        filesystem::format(&self.path())?;
+        with_mount(&self.path(), self.dir(), "rw", fill)?;
+        self.sum_from_disk()
+    }
+}
+
+impl Host {
+    /// Has `read` look at the files of the copy in the directory `copy`, which nothing else uses. `scratch` is an unused id of a copy.
+    /// Slow.
+    ///
+    /// # Errors
+    /// When the copy is incomplete or has a bad block, or `read` fails.
+    pub fn read_files(&self, copy: &Path, scratch: &str, read: Visit<'_>) -> io::Result<()> {
+        // Opening it applies a catch-up that was committed.
+        let mirror = Mirror::new(Store::open(copy, 0)?, self.secret());
+        if mirror.store.header().state == State::Partial {
+            return Err(invalid("the copy is incomplete"));
+        }
+        let mut first = [0; BLOCK_BYTES as usize];
+        File::open(copy.join(DATA))?.read_exact_at(&mut first, 0)?;
+        let needs_recovery = Superblock::of(&first).needs_recovery;
+        let mut clone = self.import(scratch, "", mirror.store.bytes())?;
+        for extent in (0..mirror.store.extents()).filter(|extent| mirror.store.stamp(*extent) != 0) {
+            let bytes = mirror.read_extent(extent)?;
+            if needs_recovery {
+                clone.write(extent, &bytes)?;
+            }
+        }
+        if needs_recovery {
+            with_mount(&clone.path(), clone.dir(), "rw", read)
+        } else {
+            with_mount(&copy.join(DATA), clone.dir(), "ro,noload", read)
+        }
+    }
+}
+
+/// Mounts an image in the folder `scratch` for the time of a visit.
+fn with_mount(image: &Path, scratch: &Path, options: &str, visit: Visit<'_>) -> io::Result<()> {
+    let point = scratch.join("mount");
+    fs::create_dir(&point)?;
+    let in_namespace = || {
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        // Other volumes must still be able to unmount meanwhile.
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+        let file = File::options().read(true).write(options == "rw").open(image)?;
+        let device = LoopDevice::attach(&file, BLOCK_BYTES as u32)?;
+        filesystem::run_tool("mount", &["-t", "ext4", "-o", options], &[device.path(), &point])?;
+        let files = point.join(POD_DIR);
+        let made = if options == "rw" { filesystem::make_pod_dir(&files) } else { Ok(()) };
+        // Unmounting does not report a write that has failed.
+        let visited = made.and_then(|()| visit(&files)).and_then(|()| filesystem::sync(&point));
+        visited.and(filesystem::run_tool("umount", &[], &[&point]))
+    };
+    let visited = std::thread::scope(|scope| scope.spawn(in_namespace).join());
+    visited.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    fs::remove_dir(point)
+}
