@@ -5,6 +5,7 @@
 
 pub mod age;
 pub mod bars;
+pub mod copy;
 pub mod duel;
 pub mod exec;
 pub mod figures;

@@ -25,6 +25,7 @@ mod apps;
 mod faults;
 mod judge;
 mod ledger;
+mod moves;
 mod objects;
 
 use apps::{APPS, App};
@@ -56,6 +57,8 @@ struct Story {
     aside: Vec<Aside>,
     /// The uids of the claims that were lost at the last look.
     lost: BTreeSet<String>,
+    /// The uids of all claims that were seen with the class `copies`.
+    with_copies: BTreeSet<String>,
     /// Whether all machines are up and connected.
     is_whole: bool,
     /// How many blocks were really damaged.
@@ -82,6 +85,29 @@ fn every_mark_is_kept_with_helm_compose_and_kubectl() -> Outcome<()> {
     let first = std::env::var("SKEIN_SEED").map_or(Ok(DEFAULT_SEED), |text| text.parse::<u64>())?;
     let failures: Vec<String> = (first..).take(rounds()).filter_map(|seed| play_seed(seed).err()).collect();
     ensure(failures.is_empty(), || failures.join("\n"))
+}
+
+/// The acts of one run.
+fn deal(chance: &mut Chance) -> Vec<&'static acts::Card> {
+    let mut deck: Vec<_> = acts::DECK.iter().flat_map(|card| std::iter::repeat_n(card, card.count)).collect();
+    deck.sort_by_cached_key(|_| chance.between(0, 1 << 32));
+    deck.truncate(STEPS);
+    deck
+}
+
+#[test]
+fn the_default_seed_deletes_undoes_and_moves_data() {
+    for seed in 0..60 {
+        let d = deal(&mut Chance::new(seed, "claims"));
+        let n: Vec<_> = d.iter().map(|c| c.name).collect();
+        if ["convert the claim", "migrate", "take an update back"].iter().all(|x| n.contains(x)) {
+            say(&format!("{seed} {n:?}"));
+        }
+    } // TEMP
+    let deck = deal(&mut Chance::new(DEFAULT_SEED, "claims"));
+    for name in ["uninstall", "undo an earlier operation", "convert the claim", "migrate", "take an update back"] {
+        assert!(deck.iter().any(|card| card.name == name), "it does not {name}");
+    }
 }
 
 /// Plays one seed, and prints how it went. An error is one line.
@@ -115,6 +141,9 @@ impl Story {
         ensure(std::fs::exists(HELM)?, || format!("there is no {HELM}; tests/install --helm installs it"))?;
         let cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
         all_vote(&cluster)?;
+        for host in cluster.lab().hosts() {
+            host.engine()?.derive(moves::NEXT_IMAGE, skein_tests::image::NAME, "ENV NEXT=1")?;
+        }
         let story = Story {
             cluster,
             chance: Chance::new(seed, "claims"),
@@ -124,6 +153,7 @@ impl Story {
             backed_up: BTreeMap::new(),
             aside: Vec::new(),
             lost: BTreeSet::new(),
+            with_copies: BTreeSet::new(),
             is_whole: true,
             rotten_blocks: 0,
         };
@@ -144,10 +174,9 @@ impl Story {
         APPS.into_iter().try_for_each(|app| self.bring_up(app).map(drop))?;
         acts::back_up(self, App::Files)?;
         ensure(self.backed_up.len() == APPS.len(), || "the first backup is not whole".to_owned())?;
-        let mut deck: Vec<_> = acts::DECK.iter().flat_map(|card| std::iter::repeat_n(card, card.count)).collect();
-        deck.sort_by_cached_key(|_| self.chance.between(0, 1 << 32));
+        let deck = deal(&mut self.chance);
         let mut app = self.pick(&APPS);
-        for (number, card) in (1..=STEPS).zip(deck) {
+        for (number, card) in (1..).zip(deck) {
             if !self.chance.happens(SAME_APP_PERCENT) {
                 app = self.pick(&APPS);
             }

@@ -112,17 +112,21 @@ fn plan_lines(undone: &Undone) -> Vec<String> {
         lines.extend(change_lines(step, verb).into_iter().map(|line| format!("  {line}")));
     }
     lines.extend(undone.restarts.iter().map(|pod| format!("  restart {pod}")));
-    lines
-        .extend(undone.snapshots.iter().filter(|it| it.returns).map(|EarlierData { about, taken_ms, bytes, .. }| {
-        let (claim, size, when) = (format!("{}/{}", about.namespace, about.name), size(*bytes), ago(*taken_ms));
-        format!(
-            "  data: {claim} gets its snapshot from before the update ({size}, {when}), without what was written since"
-        )
-    }));
+    lines.extend(undone.snapshots.iter().map(|snapshot| format!("  {}", snapshot_line(snapshot))));
     lines.extend(undone.volumes.iter().map(|volume| format!("  {}", volume_line(volume))));
     lines.extend(undone.left_alone.iter().map(|text| format!("  left alone: {text}")));
     lines.extend(undone.missing.iter().map(|text| format!("  missing: {text}")));
     lines
+}
+
+fn snapshot_line(EarlierData { about, taken_ms, bytes, returns }: &EarlierData) -> String {
+    let claim = format!("{}/{}", about.namespace, about.name);
+    let snapshot = format!("its snapshot from before the update ({}, {})", size(*bytes), ago(*taken_ms));
+    if *returns {
+        format!("data: {claim} gets {snapshot}, without what was written since")
+    } else {
+        format!("data: {claim} does not get {snapshot}")
+    }
 }
 
 fn volume_line(EndedVolume { about, bytes, fate, .. }: &EndedVolume) -> String {

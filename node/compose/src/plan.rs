@@ -175,6 +175,14 @@ pub fn updated_claims<'a>(cluster: &Cluster, steps: &'a [Step], has_moved: &dyn 
     applied.filter(is_updated).flat_map(claims_of).collect()
 }
 
+/// The claims that these steps create although a workload names them already.
+#[must_use]
+pub fn recreated_claims<'a>(cluster: &Cluster, steps: &'a [Step]) -> Vec<&'a str> {
+    let applied = steps.iter().filter_map(|step| if let Step::Apply(new) = step { Some(new) } else { None });
+    let claims = applied.filter(|new| new["kind"] == crate::cluster::CLAIM).map(name_of);
+    claims.filter(|name| cluster.workloads().flat_map(claims_of).any(|mounted| mounted == *name)).collect()
+}
+
 /// The services that run beside an active one in its pod, although their profiles are not active. They can only stay or go with it.
 #[must_use]
 pub fn running_sidecars(cluster: &Cluster, project: &crate::Project) -> Vec<String> {

@@ -35,7 +35,7 @@ pub use damage::Salvage;
 /// The parent of all copies in the data directory.
 pub const COPIES: &str = "copies";
 /// That of their mounts.
-const MOUNTS: &str = "mounts";
+pub(crate) const MOUNTS: &str = "mounts";
 /// How long a process may take to start or to end.
 const PROCESS_LIMIT: Duration = Duration::from_secs(5);
 /// For how long a disk counts as full after a copy has found it so.

@@ -10,10 +10,12 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use nix::mount::{MsFlags, mount};
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use skein_kernel::loop_device::LoopDevice;
 
+use crate::host::MOUNTS;
 use crate::host::filesystem::{self, POD_DIR, Superblock};
 use crate::import::Import;
 use crate::mirror::Mirror;
@@ -65,14 +67,31 @@ impl Host {
     }
 }
 
+/// A new namespace has all mounts of the old one, and would keep a volume mounted that this node hands over meanwhile.
+fn leave_other_volumes(scratch: &Path) -> io::Result<()> {
+    let data = scratch.ancestors().nth(2).ok_or_else(|| invalid("the copy is in no data directory"))?;
+    let mounts = match fs::read_dir(data.join(MOUNTS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        mounts => mounts?,
+    };
+    for entry in mounts {
+        match umount2(&entry?.path(), MntFlags::MNT_DETACH) {
+            // It is not mounted, or no longer there.
+            Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
 /// Mounts an image in the folder `scratch` for the time of a visit.
 fn with_mount(image: &Path, scratch: &Path, options: &str, visit: Visit<'_>) -> io::Result<()> {
     let point = scratch.join("mount");
     fs::create_dir(&point)?;
     let in_namespace = || {
         unshare(CloneFlags::CLONE_NEWNS)?;
-        // Other volumes must still be able to unmount meanwhile.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+        leave_other_volumes(scratch)?;
         let file = File::options().read(true).write(options == "rw").open(image)?;
         let device = LoopDevice::attach(&file, BLOCK_BYTES as u32)?;
         filesystem::run_tool("mount", &["-t", "ext4", "-o", options], &[device.path(), &point])?;

@@ -10,7 +10,7 @@ use clap::{Parser, Subcommand};
 use skein_tests::daemon;
 use skein_tests::failure::{Failure, Outcome};
 use skein_tests::measure::{
-    age, duel, exec, first_hour, idle, images, ingress, network, requests, soak, volumes, writes,
+    age, copy, duel, exec, first_hour, idle, images, ingress, network, requests, soak, volumes, writes,
 };
 
 /// Measures skein on hosts and engines of this machine, beside what people would pick instead (needs root).
@@ -53,6 +53,8 @@ enum Verb {
     Images,
     /// 100 MB through `exec`, both ways, beside `docker exec` and plain TCP
     Exec,
+    /// 2 GB and 100 000 files through `compose migrate` and `volume convert`, beside `cp -a` and `sync`
+    Copy,
     /// The Ingress proxy beside nginx, with and without TLS
     Ingress {
         /// How many times each side runs
@@ -157,6 +159,7 @@ fn measure(args: Args) -> Outcome<()> {
             Ok(())
         }
         Verb::Exec => exec::run().map(|text| print(&text)),
+        Verb::Copy => copy::run().map(|text| print(&text)),
         Verb::Images => images::run().map(|text| print(&text)),
         Verb::FirstHour { root } => first_hour::run(&root).map(|text| print(&text)),
         Verb::Ingress { rounds, seconds } => ingress::run(rounds.into(), seconds).map(|text| print(&text)),

@@ -9,7 +9,8 @@ use skein_tests::wait::eventually;
 use super::apps::{APPS, App};
 use super::judge::NOTICE;
 use super::ledger::Rule;
-use super::{Aside, Story};
+use super::objects::Claim;
+use super::{Aside, Story, moves};
 
 /// A kind of step.
 pub(super) struct Card {
@@ -24,7 +25,7 @@ const fn card(count: usize, name: &'static str, act: fn(&mut Story, App) -> Outc
     Card { name, count, needs_all_machines: false, act }
 }
 
-pub(super) const DECK: [Card; 20] = [
+pub(super) const DECK: [Card; 23] = [
     card(7, "install", |story, app| only_types(story, &app.start_command())),
     card(2, "upgrade", upgrade),
     card(1, "stop", stop),
@@ -43,6 +44,9 @@ pub(super) const DECK: [Card; 20] = [
     card(1, "retain a volume", retain),
     card(1, "put a folder back", put_back),
     card(1, "abandon a volume", abandon),
+    card(2, "convert the claim", moves::convert),
+    card(1, "migrate", moves::migrate),
+    card(2, "take an update back", moves::take_update_back),
     Card { needs_all_machines: true, ..card(2, "lose a folder", lose_folder) },
     Card { needs_all_machines: true, ..card(1, "replace a machine", replace_machine) },
 ];
@@ -180,7 +184,9 @@ fn restore(story: &mut Story, app: App) -> Outcome<Vec<App>> {
 
 /// Only of a claim that the user can make anew with the volume's name.
 fn retain(story: &mut Story, _: App) -> Outcome<Vec<App>> {
-    let Some(claim) = story.claims()?.remove(&App::Files) else { return Ok(Vec::new()) };
+    let Some(claim) = story.claims()?.remove(&App::Files).filter(|claim| !claim.has_copies) else {
+        return Ok(Vec::new());
+    };
     only_types(
         story,
         &format!(r#"kubectl patch pv {} -p '{{"spec":{{"persistentVolumeReclaimPolicy":"Retain"}}}}'"#, claim.volume),
@@ -230,8 +236,8 @@ fn abandon(story: &mut Story, app: App) -> Outcome<Vec<App>> {
 }
 
 /// What `skein status` advises for a lost claim whose data is gone for good.
-pub(super) fn give_up(story: &mut Story, app: App) {
-    let line = if app == App::Copied {
+pub(super) fn give_up(story: &mut Story, app: App, claim: &Claim) {
+    let line = if claim.has_copies {
         format!("kubectl -n {} delete pvc {} --wait=false", app.namespace(), app.claim())
     } else {
         format!("skein volume abandon {}/{}", app.namespace(), app.claim())
@@ -243,19 +249,23 @@ pub(super) fn give_up(story: &mut Story, app: App) {
 fn replace_machine(story: &mut Story, _: App) -> Outcome<Vec<App>> {
     let host = story.pick(&[2, 3]);
     let name = format!("h{host}");
-    let has_two_copies = || {
-        let copied = story.claims()?.remove(&App::Copied).filter(|claim| !claim.volume.is_empty() && !claim.is_ending);
-        ensure(copied.as_ref().is_none_or(|claim| claim.is_replicated), || "it is being copied".to_owned())
-            .map(|()| copied)
+    let have_two_copies = || {
+        let claims = story.claims()?.into_values();
+        let copied =
+            Vec::from_iter(claims.filter(|claim| claim.has_copies && !claim.volume.is_empty() && !claim.is_ending));
+        ensure(copied.iter().all(|claim| claim.is_replicated), || "one is being copied".to_owned()).map(|()| copied)
     };
-    // With one copy, whether the replicated claim survives would be up to chance.
-    let Ok((copied, _)) = eventually("a second copy", Duration::from_secs(10), has_two_copies) else {
+    // With one copy, whether a replicated claim survives would be up to chance.
+    let Ok((copied, _)) = eventually("a second copy", Duration::from_secs(10), have_two_copies) else {
         return Ok(Vec::new());
     };
-    story.ledger.give_up(Rule::Wiped, |uid, volume| match volume.app {
-        // A deleted one needs every node that had a whole copy.
-        App::Copied => copied.as_ref().is_none_or(|claim| claim.uid != uid),
-        _ => volume.node.as_ref().is_none_or(|node| *node == name),
+    story.ledger.give_up(Rule::Wiped, |uid, volume| {
+        if story.with_copies.contains(uid) {
+            // A deleted one needs every node that had a whole copy.
+            copied.iter().all(|claim| claim.uid != uid)
+        } else {
+            volume.node.as_ref().is_none_or(|node| *node == name)
+        }
     });
     story.cluster.power_off(host)?;
     let removed = story.types(&format!("skein remove {name} --keep-keys"));

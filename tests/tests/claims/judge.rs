@@ -37,6 +37,8 @@ impl Story {
     /// Rule 1. Also remembers what the step's operation has deleted.
     pub(super) fn judge_deletions(&mut self, before: &Claims, may_delete: &[App]) -> Outcome<()> {
         let now = self.claims()?;
+        let copied = before.values().chain(now.values()).filter(|claim| claim.has_copies);
+        self.with_copies.extend(copied.map(|claim| claim.uid.clone()));
         let mut deleted = Vec::new();
         for (app, claim) in before.iter().filter(|(_, claim)| !claim.is_ending) {
             if now.get(app).is_none_or(|present| present.uid != claim.uid || present.is_ending) {
@@ -94,7 +96,7 @@ impl Story {
     }
 
     /// Reads the marks in an application's pod, and writes the next. `None`: it has no pod that answers.
-    fn look_into(&mut self, app: App) -> Outcome<Option<Marks>> {
+    pub(super) fn look_into(&mut self, app: App) -> Outcome<Option<Marks>> {
         let Some(claim) = self.claims()?.remove(&app) else { return Ok(None) };
         if claim.is_lost {
             self.lost.insert(claim.uid);
@@ -135,7 +137,9 @@ impl Story {
             if !is_starting && tried.is_none_or(|tried| tried.elapsed() >= RETRY_INTERVAL) {
                 match claim {
                     Some(claim) if claim.is_ending => acts::delete_pods(self, app)?,
-                    Some(claim) if claim.is_lost && self.ledger.kept(&claim.uid).is_empty() => acts::give_up(self, app),
+                    Some(claim) if claim.is_lost && self.ledger.kept(&claim.uid).is_empty() => {
+                        acts::give_up(self, app, &claim);
+                    }
                     _ => {}
                 }
                 self.types(&app.start_command());

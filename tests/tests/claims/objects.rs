@@ -18,6 +18,8 @@ pub(super) struct Claim {
     /// Whether it or its namespace is being deleted.
     pub(super) is_ending: bool,
     pub(super) is_lost: bool,
+    /// Whether its class is `copies`, and whether all of those are whole.
+    pub(super) has_copies: bool,
     pub(super) is_replicated: bool,
     /// Its PersistentVolume; empty if it has none.
     pub(super) volume: String,
@@ -91,6 +93,7 @@ impl Story {
                 uid: text(&object["metadata"]["uid"]),
                 is_ending: is_ending(object) || namespace.is_none_or(is_ending),
                 is_lost: object["status"]["phase"] == "Lost",
+                has_copies: object["spec"]["storageClassName"] == "copies",
                 is_replicated: has_condition(object, "Replicated"),
                 volume: text(&object["spec"]["volumeName"]),
             };

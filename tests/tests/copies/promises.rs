@@ -32,7 +32,7 @@ pub(super) const CLAIMS: [&str; 7] = [NOTES, "draft", "clone", "restored", "kept
 pub(super) const STEPS: [(&str, Step); 12] = [
     ("a pod writes to two copies", begin),
     ("a copy is read without skein", read_by_hand),
-    ("ReadWriteMany is refused by name", many_writers),
+    ("ReadWriteMany is accepted with a warning", many_writers),
     ("a claim is cloned and deleted, its copies go, and its snapshot is restored", snapshot),
     ("[long] a retained volume outlives its claim, and another claim gets its files", retained),
     ("[long] a drain waits for the only copy of a volume that no pod uses", drain_idle),
@@ -145,8 +145,8 @@ fn read_by_hand(cluster: &mut Cluster) -> Outcome<String> {
 fn many_writers(cluster: &mut Cluster) -> Outcome<String> {
     let mut shared = claim("shared", "32Mi", "");
     shared["spec"]["accessModes"] = json!(["ReadWriteMany"]);
-    let (code, _, error) = cluster.run_kubectl(1, &["create", "-f", "-"], &shared.to_string())?;
-    ensure(code != 0 && error.contains("ReadWriteMany"), || format!("exit {code}: {error}"))?;
+    let (code, _, error) = cluster.run_kubectl(1, &["create", "--dry-run=server", "-f", "-"], &shared.to_string())?;
+    ensure(code == 0 && error.contains("one node at a time"), || format!("exit {code}: {error}"))?;
     Ok(error.trim().to_owned())
 }
 

@@ -18,6 +18,7 @@ use crate::client::{Client, ClientError};
 use crate::failure::Failure;
 use crate::screen::Screen;
 use crate::table::Table;
+use crate::verbs::volume::convert;
 use crate::verbs::{image, status};
 
 /// How long `up` waits while nothing at all changes, unless a Job that others need runs.
@@ -235,10 +236,25 @@ pub(super) async fn deploy(
     }
     let planned = plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
     planned.translation.warnings.iter().for_each(warn);
+    if request.old_volumes != plan::OldVolumes::Leave {
+        refuse_half_converted(client, &cluster, &planned).await?;
+    }
     warn_of_data(client, project, &cluster, &request, &planned).await?;
     try_out(client, &planned).await?;
     steps::run(client, &mut cluster, &planned.steps).await?;
     Ok((cluster, planned))
+}
+
+/// A claim is gone for a moment while it is converted. If that was interrupted, an empty one must not take its name.
+async fn refuse_half_converted(client: &Client, cluster: &Cluster, planned: &Up) -> Result<(), Failure> {
+    for name in plan::recreated_claims(cluster, &planned.steps) {
+        if convert::is_interrupted(client, &cluster.namespace, name).await? {
+            let claim = format!("{}/{name}", cluster.namespace);
+            return Err(Failure::new(format!("the conversion of the volume {name} was interrupted"))
+                .next(format!("finish it with skein volume convert {claim} --to copies (or local); to give its data up, add --empty-volumes")));
+        }
+    }
+    Ok(())
 }
 
 /// Says which edits of moved folders no service sees, and which updates no undo will take back with their data.
@@ -259,7 +275,7 @@ async fn warn_of_data(
     };
     let claims = plan::updated_claims(cluster, &planned.steps, &has_moved);
     if !claims.is_empty() {
-        let used = crate::verbs::volume::convert::usage(client, &cluster.namespace, "").await?.items;
+        let used = convert::usage(client, &cluster.namespace, "").await?.items;
         used.iter().filter(|one| claims.contains(&one.name.as_str())).filter_map(|one| one.warning()).for_each(warn);
     }
     Ok(())

@@ -77,6 +77,20 @@ pub(crate) async fn convert(client: &Client, request: ConvertRequest) -> Result<
     Ok(conversion)
 }
 
+/// Whether a claim that does not exist was ended by a conversion, which has not created it again.
+///
+/// # Errors
+/// When the daemon is unreachable.
+pub(crate) async fn is_interrupted(client: &Client, namespace: &str, name: &str) -> Result<bool, ClientError> {
+    let class = skein_values::copies::CLASS.to_owned();
+    let request = ConvertRequest { namespace: namespace.into(), name: name.into(), class, size: None, dry_run: true };
+    match client.post("/skein/v1/convert", &json!(request)).await {
+        // With 422 it is one that cannot be finished now.
+        Err(ClientError::Refused { code, .. }) => Ok(code == 422),
+        answer => answer.map(|_| true),
+    }
+}
+
 async fn send(client: &Client, request: &ConvertRequest) -> Result<Conversion, Failure> {
     match client.within(REQUEST_TIMEOUT).post("/skein/v1/convert", &json!(request)).await {
         Err(ClientError::Refused { code: 404, message, .. }) if !message.contains(&request.name) => {

@@ -42,16 +42,15 @@ pub fn expect(got: &Got, code: u16, part: &str) {
 }
 
 #[tokio::test]
-async fn read_write_many_is_refused_for_replicated_classes_alone() {
+async fn read_write_many_gets_a_warning_for_replicated_classes_alone() {
     let world = World::new().await;
     world.fake.put("StorageClass.storage.k8s.io", "", "safe", &json!({"provisioner": "skein.dev/copies"}));
     world.fake.put("StorageClass.storage.k8s.io", "", "shared", &json!({"provisioner": "other"}));
     for class in ["copies", "safe"] {
-        let many = claim("data", class, "ReadWriteMany");
-        expect(&create(&world, CLAIMS, &many).await, 422, "use ReadWriteOnce");
-        expect(&create(&world, SETS, &stateful_set(&many)).await, 422, "volumeClaimTemplates[0].spec.accessModes");
+        let made = create(&world, CLAIMS, &claim(class, class, "ReadWriteMany")).await;
+        expect(&made, 201, "ReadWriteMany");
+        assert!(warnings(&made).contains("all its pods run there"), "{}", warnings(&made));
     }
-    assert!(world.fake.writes().is_empty());
     for class in ["local", "shared"] {
         let made = create(&world, CLAIMS, &claim(class, class, "ReadWriteMany")).await;
         expect(&made, 201, "ReadWriteMany");

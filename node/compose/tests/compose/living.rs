@@ -272,3 +272,32 @@ fn many_large_ranges_of_ports_are_refused_before_they_fill_the_memory() {
     let errors = Folder::with(&[("compose.yaml", &format!("services:\n{services}"))]).load().unwrap_err();
     assert!(errors.len() == 1 && errors[0].contains("more than 40000 ports"), "{errors:?}");
 }
+
+#[test]
+fn a_service_that_is_tied_to_a_machine_which_is_away_may_still_run() {
+    let file = "services:\n  db: {image: d, restart: always, volumes: ['./data:/data']}\n  web: {image: w, restart: always}";
+    let mut world = World::default();
+    world.up(&Folder::with(&[("compose.yaml", file)]));
+    world.give_pod("db", "db-1", "attic");
+    world.give_pod("web", "web-1", "attic");
+    assert_eq!(progress::out_of_reach(&world.cluster(), &["db", "web"]), []);
+    world.get("Node", "attic")["status"]["conditions"][0]["status"] = "Unknown".into();
+    assert_eq!(progress::out_of_reach(&world.cluster(), &["db", "web"]), [("db".to_owned(), "attic".to_owned())]);
+}
+
+#[test]
+fn a_running_sidecar_of_another_profile_stays_with_its_service() {
+    let file = "
+services:
+  db: {image: d, restart: always}
+  backup: {image: b, restart: always, profiles: [extra], network_mode: 'service:db'}";
+    let mut folder = Folder::with(&[("compose.yaml", file)]);
+    let mut world = World::default();
+    folder.options.profiles = vec!["extra".into()];
+    world.up(&folder);
+    let before = world.template("db");
+    folder.options.profiles.clear();
+    folder.options.also_active = plan::running_sidecars(&world.cluster(), &folder.load().unwrap());
+    world.up(&folder);
+    assert_eq!(world.template("db"), before);
+}

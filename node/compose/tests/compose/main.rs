@@ -5,6 +5,7 @@ mod down;
 mod generator;
 mod judge;
 mod living;
+mod migrate;
 mod moving;
 mod objects;
 mod plans;

@@ -8,8 +8,8 @@ use skein_model::objects::volume_claim::{Flag, VolumeClaim};
 use super::undos::steps;
 use super::*;
 
-const DATA: &str = "PersistentVolumeClaim/shop/data";
-const WEB: &str = "Deployment.apps/shop/web";
+pub(super) const DATA: &str = "PersistentVolumeClaim/shop/data";
+pub(super) const WEB: &str = "Deployment.apps/shop/web";
 const DB: &str = "StatefulSet.apps/shop/db";
 const OF_DB: &str = "PersistentVolumeClaim/shop/data-db-1";
 const OPERATOR: &str = "system:serviceaccount:shop:operator";
@@ -21,7 +21,7 @@ impl Machine {
     }
 
     /// Creates a claim, which gets a folder.
-    fn claim(&mut self, text: &str, metadata: &Value) -> ObjectKey {
+    pub(super) fn claim(&mut self, text: &str, metadata: &Value) -> ObjectKey {
         self.put(text, &json!({"metadata": metadata, "spec": {"size": 1}}));
         self.note(text, VolumeClaim::bind(&self.store.me()));
         self.key(&name(text)).unwrap()
@@ -65,7 +65,7 @@ impl Machine {
     }
 }
 
-fn web(image: &str) -> Value {
+pub(super) fn web(image: &str) -> Value {
     let volumes = json!([{"persistentVolumeClaim": {"claimName": "data"}}, {"secret": {"secretName": "key"}}]);
     json!({"spec": {"template": {"metadata": {"labels": {"app": "web"}}, "spec": {"image": image, "volumes": volumes}}}})
 }

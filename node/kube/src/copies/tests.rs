@@ -36,9 +36,8 @@ fn the_provisioner_of_a_class_decides_whether_its_volumes_are_replicated() {
 fn what_a_replicated_volume_cannot_do_is_refused_by_name() {
     assert_eq!(wrong(None, &claim("8Ti")), "");
     assert_eq!(wrong(None, &with("accessModes", json!(["ReadWriteOncePod"]))), "");
+    assert_eq!(wrong(None, &with("accessModes", json!(["ReadWriteMany"]))), "");
     for (refused, expected) in [
-        (with("accessModes", json!(["ReadWriteMany"])), "spec.accessModes: Invalid value: \"ReadWriteMany\""),
-        (with("accessModes", json!(["ReadWriteOnce", "ReadOnlyMany"])), "Invalid value: \"ReadOnlyMany\""),
         (with("volumeMode", json!("Block")), "spec.volumeMode: Invalid value: \"Block\""),
         (claim("9Ti"), "at most 8Ti"),
     ] {
@@ -66,7 +65,7 @@ fn a_volume_grows_and_does_not_shrink() {
 
 #[test]
 fn a_claim_that_is_older_than_its_class_can_be_changed() {
-    let old = with("accessModes", json!(["ReadWriteMany"]));
+    let old = with("volumeMode", json!("Block"));
     assert_eq!(wrong(Some(&old), &old), "");
 }
 

@@ -325,7 +325,7 @@ mod tests {
         for is_copied in [false, true] {
             let data_dir = tempfile::tempdir().unwrap();
             let [from, to] = [&old, &new].map(|claim| data_dir.path().join(place_of(claim, is_copied, &cluster)));
-            let (trash, id) = (&trashes(data_dir.path())[usize::from(is_copied)], old.uid(&cluster).to_string(), false);
+            let (trash, id) = (&trashes(data_dir.path(), false)[usize::from(is_copied)], old.uid(&cluster).to_string());
             std::fs::create_dir_all(&from).unwrap();
             trash.put(&id, &Entry::in_place(old.clone(), 5, is_copied.then(|| facts(4))), &from).unwrap();
             trash.take(&id, &new, &to, |_| Ok(())).unwrap();

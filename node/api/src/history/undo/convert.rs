@@ -45,14 +45,14 @@ impl Undo {
         if let Some(verb) = ["get", "delete", "create"].iter().find(|verb| !view.allows(verb, &name, &name.namespace)) {
             return Err(Status::new(403, "Forbidden", format!("converting {name} needs the right to {verb} it")));
         }
-        if !self.is_upgraded().await? {
-            return Err(refusal(&name, "that needs version 0.4 on all machines; skein status names the others"));
-        }
         if let Some(size) = size.as_ref().filter(|size| !size.parse::<Quantity>().is_ok_and(|it| it.units() > 0)) {
             return Err(refusal(&name, format!("\"{size}\" is no size; write one such as 20Gi")));
         }
         let absent = || Status::new(404, "NotFound", format!("there is no {name}; skein volume ls lists them"));
         let claim = view.history.to_convert(&name).filter(|claim| view.may_read(claim)).ok_or_else(absent)?;
+        if !self.is_upgraded().await? {
+            return Err(refusal(&name, "that needs version 0.4 on all machines; skein status names the others"));
+        }
         let form = self.form_of(&class).await?.ok_or_else(|| {
             refusal(&name, format!("skein makes no volumes of the class \"{class}\"; name local or copies"))
         })?;

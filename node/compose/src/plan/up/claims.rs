@@ -158,8 +158,7 @@ impl Planner<'_> {
         }
         let is_mounted = self.cluster.workloads().flat_map(claims_of).any(|mounted| mounted == name);
         if old.is_none() && is_mounted && self.request.old_volumes == OldVolumes::Ask {
-            let next = "if an undo or a conversion was interrupted, run that again; else see skein trash";
-            return self.report.error(problem(format!("is gone; {next}, or begin without it with --empty-volumes")));
+            self.report.warn(problem("was deleted, and begins empty; see skein trash for its data".to_owned()));
         }
         if volume.contains(':')
             && self.cluster.own().any(|one| annotation(one, VOLUME) == Some(volume) && name_of(one) != name)

@@ -34,7 +34,7 @@ const MAX_USERS: usize = 128;
 pub struct Start {
     /// The container's name.
     pub container: String,
-    /// The engine's id of its image; empty if that is unknown.
+    /// The name of its image with the engine's id; empty if those are unknown.
     pub image: String,
     /// Its workload as it is now.
     pub update: Update,

@@ -58,7 +58,7 @@ impl Container {
             namespace: spec.namespace.clone(),
             slot: spec.slot.clone(),
             name: spec.id.container.to_string(),
-            image: image.to_owned(),
+            image: format!("{} {image}", spec.image),
             folders: folders.to_vec(),
         }
     }

@@ -1,0 +1,107 @@
+//! What `migrate` moves, leaves and refuses, and what `up` and `down` make of it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use skein_compose::plan::{self, Contents, DockerContainer, MigrateRequest, Migration, Step};
+
+use crate::{Disk, Folder, World, texts};
+
+fn project(volumes: &str) -> Folder {
+    let file = format!("services:\n  web: {{image: web, volumes: [{volumes}]}}");
+    Folder::with(&[("compose.yaml", &file), ("data/inner/rows", "anna"), ("app.conf", "")])
+}
+
+fn planned(world: &World, folder: &Folder, keep: &[PathBuf], contents: &Contents) -> Migration {
+    let request = MigrateRequest {
+        up: &world.request,
+        whole: None,
+        keep,
+        max_bytes: 1000,
+        foreign: &[],
+        mount_points: &BTreeMap::new(),
+        survey: &|_: &Path| Ok(contents.clone()),
+    };
+    plan::migrate(&folder.load().unwrap(), &Disk, &world.cluster(), &request).unwrap()
+}
+
+fn titles(migration: &Migration) -> Vec<String> {
+    migration.parts.iter().map(|part| format!("{} {}", part.kind, part.title)).collect()
+}
+
+/// Does what the command does, but for copying.
+fn migrate(world: &mut World, folder: &Folder) {
+    let migration = planned(world, folder, &[], &Contents::default());
+    world.run(&[Step::Apply(migration.record.secret())]);
+    for part in migration.parts {
+        world.run(&[Step::Apply(part.claim.clone()), Step::Patch(part.claim.clone(), part.filled(1))]);
+    }
+    world.up(folder);
+}
+
+#[test]
+fn each_topmost_path_becomes_one_claim_and_the_machines_own_stay() {
+    let folder = project("./data:/a, ./data/inner:/b, ./app.conf:/c, ./new:/d, /var/run/docker.sock:/e");
+    let migration = planned(&World::default(), &folder, &[], &Contents::default());
+    assert_eq!(titles(&migration), ["file ./app.conf", "folder ./data", "folder ./new"]);
+    assert_eq!(migration.kept, [("/var/run/docker.sock".to_owned(), "it is the machine's own".to_owned())]);
+    assert!(!migration.services["web"].survives);
+}
+
+#[test]
+fn a_path_stays_if_it_is_large_on_a_share_or_to_be_kept() {
+    let folder = project("./data:/data");
+    let kept = [folder.options.current.join("data/inner")];
+    let cases = [
+        (&[][..], Contents { bytes: 1001, ..Contents::default() }, "--max-size"),
+        (&[], Contents { is_remote: true, ..Contents::default() }, "on a share"),
+        (&kept, Contents::default(), "--keep-path"),
+    ];
+    for (keep, contents, why) in cases {
+        let migration = planned(&World::default(), &folder, keep, &contents);
+        assert!(migration.parts.is_empty() && migration.obstacles.is_empty(), "{why}");
+        assert!(migration.kept[0].1.contains(why), "{:?}", migration.kept);
+    }
+}
+
+#[test]
+fn what_would_make_a_copy_wrong_is_an_obstacle() {
+    let folder = project("./data:/data");
+    let inside = Some(folder.options.current.join("data/inner"));
+    let obstacles = |world: &World, contents| texts(&planned(world, &folder, &[], &contents).obstacles).concat();
+    let mut world = World::default();
+    assert!(obstacles(&world, Contents { socket: inside.clone(), ..Contents::default() }).contains("is a socket"));
+    assert!(obstacles(&world, Contents { mount: inside.clone(), ..Contents::default() }).contains("is a mount point"));
+    assert!(obstacles(&world, Contents { writer: Some("vim".into()), ..Contents::default() }).contains("vim writes"));
+    let written = Vec::from_iter(inside);
+    let rival = DockerContainer { name: "rival".into(), is_running: true, written, ..DockerContainer::default() };
+    world.request.docker_containers.push(rival);
+    assert!(obstacles(&world, Contents::default()).contains("docker stop rival"));
+}
+
+#[test]
+fn a_moved_folder_is_mounted_from_its_claim_and_outlasts_down_with_volumes() {
+    let folder = project("./data:/a, ./data/inner:/b");
+    let mut world = World::default();
+    migrate(&mut world, &folder);
+    let spec = world.template("web")["spec"].take();
+    assert!(!spec.to_string().contains("hostPath") && spec["nodeSelector"].is_null(), "{spec}");
+    assert_eq!(spec["containers"][0]["volumeMounts"][1]["subPath"], "inner");
+    let steps = world.down(&folder, true);
+    assert!(!steps.concat().contains("PersistentVolumeClaim"), "{steps:?}");
+    world.up(&folder);
+    assert_eq!(world.template("web")["spec"]["volumes"], spec["volumes"]);
+}
+
+#[test]
+fn no_service_starts_on_a_stale_original() {
+    let mut world = World::default();
+    let folder = project("./data/inner:/b");
+    migrate(&mut world, &folder);
+    folder.write("compose.yaml", "services:\n  web: {image: web, volumes: [./data:/a]}");
+    assert!(world.plan(&folder).is_err(), "a folder above it shows the original");
+
+    let folder = project("./data:/a");
+    folder.write("data.moved-to-skein", "");
+    assert!(World::default().plan(&folder).is_err(), "its claim is gone");
+}

@@ -1,0 +1,137 @@
+//! An update is taken back with its data, and a claim is converted.
+
+use skein_crdt_state::ObjectState;
+use skein_model::objects::volume_claim::revival::Form;
+use skein_model::objects::volume_claim::snapshots::{Decision, Snapshot, Start, Update};
+
+use super::claims::{DATA, WEB, web};
+use super::undos::steps;
+use super::*;
+
+impl Machine {
+    fn state(&self, text: &str) -> &ObjectState {
+        self.store.object(&self.key(&name(text)).unwrap()).unwrap()
+    }
+
+    /// The container of the workload's present template, which has this image.
+    fn container(&self, image: &str) -> Start {
+        let workload = self.state(WEB);
+        let template = self.get(&name(WEB)).unwrap()["spec"]["template"]["spec"]["image"].take();
+        let set = workload.key().child(&Kind::new("ReplicaSet.apps"), template.as_str().unwrap(), 1);
+        Start { container: "main".into(), image: image.into(), update: Update::of(workload, &set) }
+    }
+
+    /// Does what a node does before it starts a container. Returns whether it has tried a snapshot.
+    fn start(&mut self, image: &str, outcome: Result<u64, String>) -> bool {
+        let start = self.container(image);
+        let decision = start.decide(self.state(DATA));
+        let notes = match &decision {
+            Decision::Note(notes) => notes.clone(),
+            Decision::Take(taken_ms) => {
+                let updates = vec![start.update.clone()];
+                let snapshot = Snapshot { taken_ms: *taken_ms, node: self.store.me(), outcome, updates };
+                snapshot.notes(&start, &Snapshot::of(self.state(DATA))).0
+            }
+            Decision::Barred => panic!("{image} is barred"),
+        };
+        notes.into_iter().for_each(|note| self.note(DATA, note));
+        matches!(decision, Decision::Take(_))
+    }
+
+    /// Returns the id of the operation.
+    fn update(&mut self, image: &str, outcome: Result<u64, String>) -> String {
+        let id = self.begin("ann");
+        self.put(WEB, &web(image));
+        assert!(self.start(image, outcome));
+        id
+    }
+
+    fn plan_with_data(&self, id: &str) -> Plan {
+        let history = self.history();
+        history.undo_with_data(history.operations().iter().find(|operation| operation.id == id).unwrap())
+    }
+}
+
+fn running() -> Machine {
+    let mut machine = Machine::alone();
+    machine.begin("ann");
+    machine.claim(DATA, &json!({}));
+    machine.put(WEB, &web("v1"));
+    assert!(!machine.start("v1", Ok(1)));
+    machine
+}
+
+#[test]
+fn a_snapshot_needs_another_template_and_another_image_and_a_claim_keeps_four() {
+    let mut machine = running();
+    assert!(!machine.start("v1 as another engine names it", Ok(1)));
+    machine.begin("ann");
+    machine.put(WEB, &web("alias"));
+    assert!(!machine.start("v1", Ok(1)));
+    for version in 2..8 {
+        machine.update(&format!("v{version}"), Ok(version));
+        assert!(!machine.start(&format!("v{version}"), Ok(0)), "a restart must not replace the snapshot");
+    }
+    let sizes = Snapshot::of(machine.state(DATA)).into_iter().map(|snapshot| snapshot.outcome.unwrap());
+    assert_eq!(Vec::from_iter(sizes), [4, 5, 6, 7]);
+}
+
+#[test]
+fn the_data_returns_only_on_request_and_after_the_image() {
+    let mut machine = running();
+    let id = machine.update("v2", Ok(1));
+    assert_eq!(steps(&machine.plan(&id)), ["Change Deployment shop/web"]);
+    let plan = machine.plan_with_data(&id);
+    assert_eq!(steps(&plan), ["Change Deployment shop/web", "Create PersistentVolumeClaim shop/data"]);
+    assert!(plan.steps[1].brings_snapshot() && plan.displaces(&plan.steps[1]) && plan.missing.is_empty());
+}
+
+#[test]
+fn a_pod_of_the_update_does_not_start_on_the_earlier_data() {
+    let mut machine = running();
+    machine.update("v2", Ok(1));
+    let (late, snapshot) = (machine.container("v2"), Snapshot::of(machine.state(DATA)).remove(0));
+    machine.begin("ann");
+    machine.delete(&name(DATA));
+    machine.claim(DATA, &json!({}));
+    machine.note(DATA, snapshot.bar_updates());
+    assert_eq!(late.decide(machine.state(DATA)), Decision::Barred);
+}
+
+#[test]
+fn no_data_returns_without_a_snapshot_or_under_a_later_update() {
+    let mut machine = running();
+    let failed = machine.update("v2", Err("it is too large".into()));
+    assert!(machine.plan_with_data(&failed).missing[0].contains("it is too large"));
+    let earlier = machine.update("v3", Ok(1));
+    machine.update("v4", Ok(1));
+    let plan = machine.plan_with_data(&earlier);
+    assert!(plan.steps.is_empty() && plan.missing[0].contains("was updated again"), "{plan:?}");
+}
+
+#[test]
+fn a_conversion_replaces_the_claim_and_remembers_its_first_class() {
+    let mut machine = running();
+    machine.patch(&name(DATA), &json!({"spec": {"storageClassName": "local", "volumeName": "old"}}));
+    let history = machine.history();
+    let plan = history.conversion(history.to_convert(&name(DATA)).unwrap(), "copies", Form::Copies(2), None);
+    let claim = plan.steps[0].object();
+    assert_eq!(claim["spec"], json!({"size": 1, "storageClassName": "copies"}));
+    assert_eq!(claim["metadata"]["annotations"]["skein.dev/former-class"], "local");
+    assert_eq!(plan.steps[0].replaces, machine.key(&name(DATA)));
+}
+
+#[test]
+fn a_job_that_was_replaced_is_replaced_again() {
+    const JOB: &str = "Job.batch/shop/once";
+    let mut machine = Machine::alone();
+    machine.begin("ann");
+    machine.put(JOB, &web("v1"));
+    let id = machine.begin("ann");
+    machine.delete(&name(JOB));
+    machine.put(JOB, &web("v2"));
+    let plan = machine.plan(&id);
+    assert_eq!(steps(&plan), ["Create Job shop/once"]);
+    assert_eq!(plan.steps[0].object()["spec"], web("v1")["spec"]);
+    assert_eq!(plan.steps[0].replaces, machine.key(&name(JOB)));
+}

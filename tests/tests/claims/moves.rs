@@ -1,0 +1,54 @@
+//! The acts that give a claim other data under its name: its own in another class, or that from before an update.
+
+use skein_tests::failure::Outcome;
+use skein_tests::image;
+
+use super::Story;
+use super::apps::App;
+
+/// An image that differs from the applications' first.
+pub(super) const NEXT_IMAGE: &str = "bb:next";
+
+pub(super) fn convert(story: &mut Story, app: App) -> Outcome<Vec<App>> {
+    let Some(claim) = story.claims()?.remove(&app) else { return Ok(Vec::new()) };
+    let class = if claim.has_copies { "local" } else { "copies" };
+    keeps_all_marks(story, app, &format!("skein volume convert {}/{} --to {class} --yes", app.namespace(), app.claim()))
+}
+
+pub(super) fn migrate(story: &mut Story, _: App) -> Outcome<Vec<App>> {
+    keeps_all_marks(story, App::Stack, "cd stack; skein compose migrate --yes")
+}
+
+fn keeps_all_marks(story: &mut Story, app: App, command: &str) -> Outcome<Vec<App>> {
+    let before = story.claims()?.remove(&app).filter(|claim| !claim.is_ending && !claim.is_lost);
+    if story.types(command).has_succeeded
+        && let Some(claim) = before
+    {
+        story.expect_back(&claim.uid, command)?;
+    }
+    Ok(vec![app])
+}
+
+/// The updated pod gets a mark, which the earlier data lacks. So the ledger goes on owing the newer data.
+pub(super) fn take_update_back(story: &mut Story, app: App) -> Outcome<Vec<App>> {
+    let Some(claim) = story.claims()?.remove(&app) else { return Ok(Vec::new()) };
+    let earlier = story.ledger.kept(&claim.uid);
+    let workload = format!("-n {} {}", app.namespace(), app.workload());
+    let is_updated = story.types(&format!("kubectl get {workload} -o wide")).text.contains(NEXT_IMAGE);
+    let next = if is_updated { image::NAME } else { NEXT_IMAGE };
+    if !story.types(&format!("kubectl set image {workload} '*={next}'")).has_succeeded {
+        return Ok(Vec::new());
+    }
+    story.types(&format!("kubectl rollout status {workload} --timeout=20s"));
+    story.look_into(app)?;
+    let typed = story.types("skein undo --with-data --yes");
+    let is_named = typed.text.contains(&format!("{}/{} gets its snapshot", app.namespace(), app.claim()));
+    if typed.has_succeeded
+        && is_named
+        && let Some(present) = story.claims()?.remove(&app)
+    {
+        let node = story.ledger.volume(&claim.uid).and_then(|volume| volume.node.clone());
+        story.ledger.promise(app, &present.uid, node, &earlier);
+    }
+    Ok(Vec::from_iter(is_named.then_some(app)))
+}
