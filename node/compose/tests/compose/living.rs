@@ -275,7 +275,8 @@ fn many_large_ranges_of_ports_are_refused_before_they_fill_the_memory() {
 
 #[test]
 fn a_service_that_is_tied_to_a_machine_which_is_away_may_still_run() {
-    let file = "services:\n  db: {image: d, restart: always, volumes: ['./data:/data']}\n  web: {image: w, restart: always}";
+    let file =
+        "services:\n  db: {image: d, restart: always, volumes: ['./data:/data']}\n  web: {image: w, restart: always}";
     let mut world = World::default();
     world.up(&Folder::with(&[("compose.yaml", file)]));
     world.give_pod("db", "db-1", "attic");

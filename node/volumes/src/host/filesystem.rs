@@ -93,8 +93,10 @@ pub(super) fn check_tools() -> io::Result<()> {
     TOOLS.iter().try_for_each(|tool| find(tool).map(drop))
 }
 
+/// The image is new and reads as zeros. Zeroing its journal again would take up to 1 GiB of the disk.
 pub(crate) fn format(image: &Path) -> io::Result<()> {
-    run_tool("mkfs.ext4", &["-q", "-F", "-b", "4096", "-m", "0", "-T", "default", "-O", FEATURES], &[image])
+    let flags = ["-q", "-F", "-b", "4096", "-m", "0", "-T", "default", "-O", FEATURES, "-E", "lazy_journal_init=1"];
+    run_tool("mkfs.ext4", &flags, &[image])
 }
 
 /// The size of the file system in an image, from its superblock, rounded up to an extent.

@@ -20,8 +20,8 @@ use crate::objects::quantity::Quantity;
 /// The kind in the key by which a trash knows a snapshot. No object has it.
 const KIND: &str = "Snapshot";
 /// What the notes begin with. A workload and its container follow, or the time of the snapshot.
-const RAN_NOTE: &str = "$ran.";
-const SNAPSHOT_NOTE: &str = "$before.";
+const RAN_NOTE: &str = "$ran[";
+const SNAPSHOT_NOTE: &str = "$before[";
 /// The note of rule 4: the keys of the templates' sets.
 const BARRED_NOTE: &str = "$barred";
 /// The note with the time of the last backup that had the claim.
@@ -99,7 +99,7 @@ impl Update {
 
 impl Start {
     fn path(&self) -> String {
-        format!("{RAN_NOTE}{}/{}", self.update.workload, self.container)
+        format!("{RAN_NOTE}\"{}/{}\"]", self.update.workload, self.container)
     }
 
     /// The note that it has run.
@@ -160,7 +160,7 @@ impl Snapshot {
     }
 
     fn path(&self) -> String {
-        format!("{SNAPSHOT_NOTE}{}", self.taken_ms)
+        format!("{SNAPSHOT_NOTE}\"{}\"]", self.taken_ms)
     }
 
     /// The notes of a new snapshot, and the `earlier` ones of its claim that it replaces.
