@@ -31,8 +31,8 @@ mod objects;
 use apps::{APPS, App};
 use ledger::{Ledger, Marks};
 
-/// It uses names again, undoes late, and leaves data in the trash for the end.
-const DEFAULT_SEED: u64 = 3;
+/// It moves data, uses names again, undoes late, and leaves data in the trash for the end.
+const DEFAULT_SEED: u64 = 25;
 const STEPS: usize = 20;
 /// How often a step is about the same application as the one before, since accidents come in chains.
 const SAME_APP_PERCENT: u64 = 65;
@@ -97,13 +97,6 @@ fn deal(chance: &mut Chance) -> Vec<&'static acts::Card> {
 
 #[test]
 fn the_default_seed_deletes_undoes_and_moves_data() {
-    for seed in 0..60 {
-        let d = deal(&mut Chance::new(seed, "claims"));
-        let n: Vec<_> = d.iter().map(|c| c.name).collect();
-        if ["convert the claim", "migrate", "take an update back"].iter().all(|x| n.contains(x)) {
-            say(&format!("{seed} {n:?}"));
-        }
-    } // TEMP
     let deck = deal(&mut Chance::new(DEFAULT_SEED, "claims"));
     for name in ["uninstall", "undo an earlier operation", "convert the claim", "migrate", "take an update back"] {
         assert!(deck.iter().any(|card| card.name == name), "it does not {name}");

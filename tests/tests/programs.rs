@@ -19,10 +19,12 @@ const NAMESPACE: &str = "default";
 
 type Step = fn(&mut Cluster) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 6] = [
+const STEPS: [(&str, Step); 8] = [
     ("a pod's labels and finalizers are its own, and end with it", own_metadata),
     ("a pod that waits for a node keeps its labels when it gets one", placed_later),
     ("a deleted pod keeps its name until it has stopped", name_is_kept),
+    ("so does the pod of a deleted StatefulSet", set_is_made_again),
+    ("a Service takes its Endpoints along, and shows an address only as a LoadBalancer", service_ends),
     ("a command that ends before its input gives its exit code", input_outlasts),
     ("an account becomes strict by taking a lock from a pod with data", becomes_strict),
     ("across a cut it is refused on the minority, and a pod without a workload is given up", cut),
@@ -75,6 +77,41 @@ fn running(cluster: &Cluster, name: &str) -> Outcome<Value> {
         Ok(pod)
     };
     Ok(eventually(name, SOON, look)?.0)
+}
+
+fn set_is_made_again(cluster: &mut Cluster) -> Outcome<String> {
+    let mut set = sleeper("again", 1);
+    set["kind"] = json!("StatefulSet");
+    set["metadata"]["annotations"] = json!({"skein.dev/partition": "hold"});
+    let spec = &mut set["spec"]["template"]["spec"];
+    spec["containers"][0]["command"] = json!(["sleep", "1d"]);
+    spec["nodeSelector"] = json!({"kubernetes.io/hostname": "h2"});
+    spec["terminationGracePeriodSeconds"] = json!(4);
+    cluster.api(1).create(&apps(NAMESPACE, "statefulsets"), &set)?;
+    running(cluster, "again-0")?;
+    let first = cluster.identities(&[2], NAMESPACE, "again")?;
+    cluster.api(1).delete(&apps(NAMESPACE, "statefulsets/again"))?;
+    cluster.api(1).create(&apps(NAMESPACE, "statefulsets"), &set)?;
+    let mut most = 0;
+    eventually("the new pod", SOON, || {
+        most = most.max(cluster.running(&[2], NAMESPACE, "again")?.len());
+        let now = cluster.identities(&[2], NAMESPACE, "again")?;
+        ensure(now.len() == 1 && now != first, || format!("{now:?}"))
+    })?;
+    ensure(most == 1, || format!("{most} pods of one name ran at once"))?;
+    cluster.api(1).delete(&apps(NAMESPACE, "statefulsets/again")).map(|_| String::new())
+}
+
+fn service_ends(cluster: &mut Cluster) -> Outcome<String> {
+    let (api, path) = (cluster.api(1), core(NAMESPACE, "services/lb"));
+    let spec = json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/lb", "ports": [{"port": 80}]});
+    api.create(&core(NAMESPACE, "services"), &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "lb"}, "spec": spec}))?;
+    api.create(&core(NAMESPACE, "endpoints"), &json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "lb"}}))?;
+    api.patch(&format!("{path}/status"), &json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}))?;
+    let changed = api.patch(&path, &json!({"spec": {"type": "ClusterIP"}}))?;
+    ensure(changed["status"]["loadBalancer"] == json!({}), || changed.to_string())?;
+    api.delete(&path)?;
+    ensure(!api.exists(&core(NAMESPACE, "endpoints/lb"))?, || "its Endpoints stay".to_owned()).map(|()| String::new())
 }
 
 fn own_metadata(cluster: &mut Cluster) -> Outcome<String> {

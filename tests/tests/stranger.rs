@@ -26,7 +26,7 @@ const LISTEN: Duration = Duration::from_millis(700);
 /// The paths that are open to unauthenticated clients.
 const OPEN: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 
-const URLS: [&str; 51] = [
+const URLS: [&str; 54] = [
     "/",
     "/api",
     "/apis",
@@ -54,6 +54,9 @@ const URLS: [&str; 51] = [
     "/skein/v1/trash",
     "/skein/v1/undo",
     "/skein/v1/empty-trash",
+    "/skein/v1/volumes",
+    "/skein/v1/convert",
+    "/skein/v1/fill",
     "/skein/v1/drill",
     "/skein/v1/sync",
     "/skein/v1/graphs",

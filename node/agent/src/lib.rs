@@ -409,6 +409,16 @@ impl Agent {
         self.pods_of.range(pod.name_key().with_incarnation(0)..pod.clone()).next().is_some()
     }
 
+    /// Whether the pod of a StatefulSet's slot has a namesake here that an earlier StatefulSet of its name has left.
+    #[must_use]
+    pub fn has_pod_of_earlier_set(&self, slot: &ObjectKey) -> bool {
+        let Some(set) = slot.outermost(skein_model::slot::WORKLOAD_DEPTH) else { return false };
+        let (own, name) = (format!("{set}/"), format!("{}-{}", set.name(), slot.name()));
+        self.pods.values().map(|pod| &pod.identity).any(|other| {
+            other.name == name && slot.namespace() == Some(&other.namespace) && !other.slot_text.starts_with(&own)
+        })
+    }
+
     /// The slots whose pods start after other workloads or pods and have not begun: it must hear what becomes of those.
     pub fn slots_in_order(&self) -> impl Iterator<Item = &ObjectKey> {
         let waits = move |facts: &&SlotFacts| {

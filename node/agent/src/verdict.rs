@@ -10,6 +10,7 @@
 //!    while the contested value is current and the pod's containers are there, even if it is no longer ready.
 //! 5. A pod makes no bid while its replacement is marked as a move, since that would undo the move. `moves` limits how long that lasts.
 //! 6. Stopping is irreversible, so a pod that is stopping neither bids nor counts as ready.
+//! 7. A replaced pod that someone has deleted meanwhile neither bids nor runs on: whoever did that has given its locks to another.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -90,6 +91,11 @@ impl SlotContext<'_> {
         own.any(|value| pod_uid(self.cluster, &self.facts.slot, &value.write) == *pod.uid)
     }
 
+    /// Only a deletion gives a pod a grace period.
+    fn is_deleted(&self, pod: &LocalPod) -> bool {
+        self.facts.grace.contains_key(&pod.uid)
+    }
+
     /// Whether this is the pod that a value displaced. Only the uid counts: other nodes find a bidding pod by the uid derived from the
     /// value, and would never see another pod with that value's label as ready.
     fn is(&self, pod: &LocalPod, displaced: &Displaced) -> bool {
@@ -99,7 +105,7 @@ impl SlotContext<'_> {
     /// The bids that this pod makes: it was given up for lost and was ready when that was learned, or it has bid
     /// already. A bid lasts while the value that it contests is current and its containers are there.
     fn bids_of(&self, pod: &LocalPod, before: &BTreeSet<Bid>) -> BTreeSet<Bid> {
-        if pod.stopping || !pod.started || self.is_current(pod) {
+        if pod.stopping || !pod.started || self.is_current(pod) || self.is_deleted(pod) {
             return BTreeSet::new();
         }
         let named = self.facts.values.iter().filter_map(|value| {
@@ -126,7 +132,7 @@ impl SlotContext<'_> {
         // After further replacements no value names this pod, yet it may be the only one serving. A value that displaces nothing means that
         // the pod was deleted on purpose.
         let refill = self.facts.values.iter().any(|value| value.placement.displaces.is_some());
-        by_bid || (refill && pod.ready && !self.facts.has_finished)
+        by_bid || (refill && pod.ready && !self.facts.has_finished && !self.is_deleted(pod))
     }
 
     /// Whether to start the winner here. A bid implies that its pod already exists.
@@ -181,6 +187,15 @@ mod tests {
         let verdict = decided(&refilled, &[ours(4, true, true)]);
         assert_eq!((verdict.bids.len(), verdict.stop.len()), (1, 0));
         let verdict = decided(&refilled, &[ours(4, true, false)]);
+        assert_eq!((verdict.bids.len(), verdict.stop.len()), (0, 1));
+    }
+
+    #[test]
+    fn a_displaced_pod_that_was_deleted_stops_although_it_is_ready() {
+        let mut refilled = facts(0, vec![value(5, Some(2), Some((1, 4)))]);
+        let pod = ours(4, true, true);
+        refilled.grace.insert(pod.uid.clone(), 30);
+        let verdict = decide(&node(1), &CLUSTER, Some(&refilled), &[pod], &BTreeSet::from([bid(5, 4)]));
         assert_eq!((verdict.bids.len(), verdict.stop.len()), (0, 1));
     }
 

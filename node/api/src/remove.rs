@@ -154,6 +154,9 @@ pub(super) async fn remove(
         let if_heads = give_grace(shell, asked, target, current, &key, options, if_heads).await?;
         send(shell, asked, target, WriteOp::Delete { key, if_heads }).await?
     };
+    if *target.resource == resource::SERVICES {
+        Box::pin(remove_endpoints(shell, asked, target)).await?;
+    }
     warnings.extend(reply.warnings);
     Ok(deleted(shell, target, current, options, &warnings))
 }
@@ -229,7 +232,10 @@ async fn end_sooner(
     options: &DeleteOptions,
 ) -> Result<Answer, Status> {
     let has_s = current.value["metadata"]["deletionGracePeriodSeconds"].as_u64().unwrap_or(DEFAULT_GRACE_S);
-    let seconds = options.grace_period_seconds.filter(|seconds| u64::from(*seconds) < has_s && !options.dry_run);
+    let seconds = options.grace_period_seconds.filter(|seconds| u64::from(*seconds) < has_s);
+    // It only looks terminating, and would stay if its node returned.
+    let seconds = if is_displaced(shell, current).await? { seconds.or(u32::try_from(has_s).ok()) } else { seconds };
+    let seconds = seconds.filter(|_| !options.dry_run);
     let Some(seconds) = seconds else { return Ok(object_answer(shell, target.resource, StatusCode::OK, current)) };
     let uid = uid_of(current);
     let op = current.filled.clone().and_then(|key| {
@@ -252,6 +258,28 @@ async fn end_sooner(
     let mut answer = object_answer(shell, target.resource, StatusCode::OK, &at_its_end(target, current, options));
     add_warnings(answer.headers_mut(), &warnings);
     Ok(answer)
+}
+
+/// Whether a terminating pod is a workload's, and on a node that does not answer.
+async fn is_displaced(shell: &Shell, pod: &Rendered) -> Result<bool, Status> {
+    let is_of_slot = pod.filled.as_ref().is_some_and(|key| key.kind().as_str() == SLOT_KIND);
+    let Some(name) = pod.value["spec"]["nodeName"].as_str().filter(|_| is_of_slot) else { return Ok(false) };
+    let node = shell.backend.get(ApiRef { kind: resource::NODES.kind(), namespace: "".into(), name: name.into() }).await?;
+    let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
+    Ok(node.is_some_and(|node| !skein_values::json::elements(&node.value["status"]["conditions"]).any(is_ready)))
+}
+
+/// Deletes the Endpoints that were written for a Service, as Kubernetes does. They may hold a lock.
+async fn remove_endpoints(shell: &Shell, asked: &ApiRequest<'_>, service: &Target) -> Result<(), Status> {
+    let object = ApiRef { kind: resource::ENDPOINTS.kind(), ..service.object.clone() };
+    let Some(key) = shell.backend.get(object.clone()).await?.and_then(|endpoints| endpoints.key.clone()) else {
+        return Ok(());
+    };
+    let target = Target { resource: &resource::ENDPOINTS, object };
+    match send(shell, asked, &target, WriteOp::Delete { key, if_heads: None }).await {
+        Err(failure) if failure.code != 404 => Err(failure),
+        _ => Ok(()),
+    }
 }
 
 /// Whether an object is a pod of which something may run.

@@ -39,6 +39,12 @@ pub struct State {
     /// Whether its nodes share container images. Not stored.
     #[serde(skip)]
     pub shares_images: bool,
+    /// The names of the PersistentVolumes with the policy `Retain`, released ones too. Not stored.
+    #[serde(skip)]
+    pub retained: BTreeSet<String>,
+    /// The uids of the objects in which programs that need a majority keep their locks. Not stored.
+    #[serde(skip)]
+    pub locks: BTreeSet<String>,
 }
 
 /// How a volume is read and stored.
@@ -161,7 +167,7 @@ pub trait Cluster: Send + Sync {
     fn import_image(&self, name: String, archive: Archive) -> BoxFuture<'_, Result<Option<String>>>;
 
     /// Notes that a backup of this time has the volumes with these uids. A cluster need not remember that.
-    fn note_saved(&self, _uids: std::collections::BTreeSet<String>, _time_ms: u64) -> BoxFuture<'_, ()> {
+    fn note_saved(&self, _uids: BTreeSet<String>, _time_ms: u64) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 }

@@ -123,6 +123,8 @@ pub struct View {
     /// Slot keys of terminating pods. Tracked only for workloads in foreground deletion and those whose kind requires it. For one-at-a-time
     /// kinds, includes pods on lost nodes and pods whose slot has been refilled.
     pub lingering: BTreeSet<String>,
+    /// The namespaces in which a reachable node still runs a pod that is to end. Tracked only while a volume awaits that.
+    pub ending_in: BTreeSet<String>,
     /// What is due for objects whose owners, named in `metadata.ownerReferences`, are gone, or whose namespace is being deleted.
     pub orphans: Vec<(ObjectKey, DeletionStep)>,
     /// What is due for objects that are being deleted and that no dependent blocks. They wait only for their pods.

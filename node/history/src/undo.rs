@@ -34,8 +34,9 @@ use crate::object::{WHOLE_BODY, is_same, is_shown, set};
 use crate::operation::{Operation, Part, by_name};
 use crate::{History, helm, trash};
 
-/// The hidden fields that return with an object: who manages its fields, a custom object's status and finalizers, a Job's result.
-const NOTES: [&str; 7] = ["$applied", "$released", "$owners", "$status", "$finalizers", "$end", "$runs"];
+/// The hidden fields that return with an object: who manages its fields, a custom object's status and finalizers, a Job's result, and
+/// the nodes with a workload's host paths.
+const NOTES: [&str; 8] = ["$applied", "$released", "$owners", "$status", "$finalizers", "$end", "$runs", "$data"];
 /// The annotations of a claim that describe the volume which it has, or the one that it has displaced.
 const VOLUME_MARKS: [&str; 4] = [NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION, DISPLACED_ANNOTATION];
 /// The annotation of a claim that existed without data until a restore filled it. It makes that restore an operation.

@@ -40,7 +40,7 @@ fn moves_in_and_out(project: &Project) -> Outcome<()> {
     )?;
     project.prints("echo \"[$(cat data/link motd.txt)]\"", "[first\nhello]")?;
     project.prints("compose migrate --yes", "There is nothing to move.")?;
-    project.prints("skein volume ls", "notes/cache")?;
+    project.prints("skein volume ls | tr -s ' '", "notes cache copies 64Gi")?;
 
     project.run("compose migrate --back --yes; docker start notes-web-1")?;
     let newest = "first\nlater\nhello\nlater\nwarm\nlater\n";
@@ -104,7 +104,7 @@ fn a_database_in_a_folder_outlives_its_host_and_returns_to_docker() -> Outcome<(
     docker.run(&format!("compose up -d --wait; {VOTE}; {VOTE}"))?;
     skein.prints("compose migrate --yes", "Would survive the loss of a machine: db, nginx, page.")?;
     skein.run(VOTE)?;
-    ensure(cluster.running(&[1], "blog", "db")?.len() == 1, || "db does not run at home".to_owned())?;
+    skein.prints("compose ps db", "   h1   ")?;
 
     cluster.power_off(1)?;
     let (client, other) = (cluster.lab().host(4), cluster.lab().host(2));

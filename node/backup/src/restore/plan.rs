@@ -10,7 +10,7 @@ use super::{Restore, needs};
 use crate::cluster::{Cluster, Form};
 use crate::error::{Error, Result};
 use crate::manifest::{SavedImage, SavedVolume, size};
-use crate::objects::{CLAIM, NAMESPACE, Object, SERVICE, remove};
+use crate::objects::{CLAIM, NAMESPACE, Object, SERVICE, VOLUME, remove};
 use crate::omitted;
 
 /// The most fields that the line of a replaced object names.
@@ -117,6 +117,14 @@ impl<'a> Plan<'a> {
         self.images.insert(name, image);
     }
 
+    /// With the backup's policy, the next deletion of its claim would take data that someone has since chosen to keep.
+    fn keep_retained(&mut self, volume: &mut Object) {
+        if let Some(policy) = volume.value.pointer_mut("/spec/persistentVolumeReclaimPolicy").filter(|it| **it != "Retain") {
+            *policy = "Retain".into();
+            self.lines.push(format!("keep    the policy Retain of {}", volume.title()));
+        }
+    }
+
     /// Plans an object that the cluster lacks.
     fn add_new(&mut self, mut object: Object) {
         // What it did to the data is gone with the data.
@@ -216,6 +224,9 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
             plan.add_claim(restore, cluster, object, live).await?;
             continue;
         }
+        if object.kind() == VOLUME && now.retained.contains(object.name()) {
+            plan.keep_retained(&mut object);
+        }
         let Some(live) = live else {
             plan.add_new(object);
             continue;
@@ -223,6 +234,10 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
         keep_addresses(&mut object, live);
         let fields = differences(&object.value, &live.value);
         if fields.is_empty() || lists_revocations(&object) {
+            continue;
+        } else if now.locks.contains(&live.uid) {
+            let why = "a program keeps its lock there, and would get an earlier leader; to restore it, delete it first";
+            plan.lines.push(format!("keep    {} ({why})", object.title()));
             continue;
         }
         let tried = cluster.call("PUT", format!("{}?dryRun=All", object.path()), without_owners(&object)).await;

@@ -163,3 +163,19 @@ async fn the_build_that_ran_returns_beside_a_newer_one_of_its_name_or_is_named_a
         assert_eq!(target.log.take(), [&format!("layers of {saved_as}"), "POST Deployment with its images"]);
     }
 }
+
+#[tokio::test]
+async fn a_restore_keeps_a_live_lock_and_a_policy_that_has_become_retain() {
+    let lock = |holder: &str| object("ConfigMap", "leader", json!({"data": {"holder": holder}}));
+    let volume = object("PersistentVolume", "share", json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}));
+    let shelf = Shelf::new().await;
+    shelf.back_up(&cluster(vec![lock("db-0"), volume]), 0, None).await;
+    // The volume is released, and so not among the objects.
+    let mut live = cluster(vec![lock("db-1")]);
+    live.state.locks.insert(lock("db-1").uid);
+    live.state.retained.insert("share".into());
+    let lines = shelf.restore(&live, &Selection::All).await.unwrap().join("\n");
+    assert!(lines.contains("keep    ConfigMap shop/leader") && lines.contains("the policy Retain"), "{lines}");
+    assert_eq!(live.log.take(), ["POST PersistentVolume"]);
+    assert_eq!(live.bodies.lock().unwrap()[0]["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+}

@@ -54,12 +54,14 @@ impl View {
             policies: cache.policies.clone(),
             pods: cache.pods.views(),
             lingering: BTreeSet::new(),
+            ending_in: BTreeSet::new(),
             orphans: Vec::new(),
             terminating: Vec::new(),
             next_orphan: None,
         };
         adoption::assign(store, cache, &mut view);
         view.lingering = lingering::slots(store, &view, &mut cache.pod_reports, &changes);
+        view.ending_in = lingering::namespaces(store, &view);
         let found = owners::orphans(store, now, cache, &changes, &view);
         (view.orphans, view.terminating, view.next_orphan) = (found.orphans, found.terminating, found.next);
         cache.sweep(&changes, |key| store.is_live(key));

@@ -78,6 +78,21 @@ pub(super) fn slots(
     slots
 }
 
+/// See [`View::ending_in`]. A report names no claims, and its pod's spec may be gone, so any pod of the namespace counts.
+pub(super) fn namespaces(store: &Store, view: &View) -> BTreeSet<String> {
+    if !view.policies.volumes.values().any(|volume| volume.awaits_pods) {
+        return BTreeSet::new();
+    }
+    let reports = store.reports().filter(|(node, section, _)| section.starts_with("pod/") && !view.is_lost(node));
+    let pods = reports.filter_map(|(node, section, _)| read(store, &(*node, section.into())));
+    let ending = pods.filter(|status| !status.has_ended()).filter_map(|status| {
+        let slot: ObjectKey = status.slot.parse().ok()?;
+        let is_ending = status.stopping_since_ms != 0 || !store.is_live(&slot);
+        slot.namespace().filter(|_| is_ending).map(str::to_owned)
+    });
+    ending.collect()
+}
+
 /// Whether a workload waits for a pod that has finalizers: that is no longer wanted, and keeps its name or its owner.
 fn is_held_up(view: &View, slot: &ObjectKey, uid: &str) -> bool {
     let workload = slot.outermost(WORKLOAD_DEPTH).and_then(|key| view.workload(&key));

@@ -16,7 +16,7 @@ use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, RestartPolicy, readiness};
 use skein_model::objects::source::{SourceData, SourceKind, SourceName, Sources};
 use skein_model::objects::volume_claim::VOLUME_KIND;
-use skein_model::objects::{DAEMON_SET_KIND, NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
+use skein_model::objects::{DAEMON_SET_KIND, NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME, STATEFUL_SET_KIND};
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::{self, SLOT_KIND, Value, WORKLOAD_DEPTH, own, pod_uid};
 use skein_model::status::{Phase, PodStatus};
@@ -221,7 +221,7 @@ impl Node {
         let of_pods = self.agent.pods_of(slot);
         let grace = of_pods.filter_map(|uid| Some((uid.clone(), grace::given(&object, uid)?))).collect();
         let ends = slot.kind().as_str() == POD_KIND && object.get("metadata.deletionTimestamp").is_some();
-        let awaited = if slot.kind().as_str() == POD_KIND && self.agent.has_earlier_pod(slot) {
+        let awaited = if self.has_deleted_namesake(slot) {
             Some("it starts after the deleted pod of its name has stopped".to_owned())
         } else {
             template.as_ref().ok().and_then(|template| self.awaited(slot, &template.start_after))
@@ -243,6 +243,14 @@ impl Node {
             has_finished,
             awaited,
         })
+    }
+
+    /// One name is one writer. A StatefulSet sees to that for its own pods, but knows nothing of an earlier one of its name.
+    fn has_deleted_namesake(&self, slot: &ObjectKey) -> bool {
+        match WorkloadKind::owning(slot) {
+            Some(kind) => kind.name == STATEFUL_SET_KIND && self.agent.has_pod_of_earlier_set(slot),
+            None => slot.kind().as_str() == POD_KIND && self.agent.has_earlier_pod(slot),
+        }
     }
 
     /// See [`SlotFacts::has_finished`]. A pod that always restarts never finishes: if it fails, it is replaced.

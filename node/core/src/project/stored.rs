@@ -95,6 +95,9 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
     if let (Value::Object(status), Some(Value::Object(own_status))) = (&mut status, own_status) {
         status.extend(own_status);
     }
+    if kind == "Service" && fields.get("spec").is_some_and(|spec| spec["type"] != "LoadBalancer") {
+        status["loadBalancer"] = json!({});
+    }
     fields.insert("status".into(), status);
 }
 

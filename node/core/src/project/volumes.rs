@@ -37,7 +37,7 @@ impl Facts {
         let mut made = self.render_plain(sources, object);
         let volume = PersistentVolume::of(sources.store, object);
         made.value["status"] = match &volume.claim {
-            Some(_) if volume.is_released => json!({"phase": "Released"}),
+            Some(_) if volume.is_released && !volume.awaits_pods => json!({"phase": "Released"}),
             Some(_) => json!({"phase": "Bound"}),
             None if volume.source.is_some() || volume.snapshot.is_some() => json!({"phase": "Available"}),
             None => json!({"phase": "Pending", "reason": "Unsupported", "message": UNSUPPORTED}),

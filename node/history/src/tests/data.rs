@@ -135,3 +135,13 @@ fn a_job_that_was_replaced_is_replaced_again() {
     assert_eq!(plan.steps[0].object()["spec"], web("v1")["spec"]);
     assert_eq!(plan.steps[0].replaces, machine.key(&name(JOB)));
 }
+
+#[test]
+fn a_deleted_workload_returns_to_the_node_with_its_host_paths() {
+    let mut machine = running();
+    let note = skein_model::objects::data::note(&machine.store.me(), true);
+    machine.note(WEB, note.clone());
+    let id = machine.begin("ann");
+    machine.delete(&name(WEB));
+    assert!(machine.plan(&id).steps[0].notes().contains(&note));
+}

@@ -29,6 +29,8 @@ use crate::runtime::storage::NfsExport;
 const CLAIM_NOTE: &str = "claim";
 /// The note with the key of the snapshot that holds the data of a retained replicated volume between two claims.
 const SNAPSHOT_NOTE: &str = "snapshot";
+/// The note with the key of the claim whose pods have all stopped.
+const VACATED_NOTE: &str = "$vacated";
 
 /// Where a volume's data is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,6 +105,8 @@ pub struct PersistentVolume {
     pub deletes_on_release: bool,
     /// The external provisioner that has made it. Only that can delete its data, and it deletes the object afterwards.
     pub provisioner: Option<String>,
+    /// Whether it is released, but its provisioner must not see that yet: a pod of its claim may still be writing.
+    pub awaits_pods: bool,
     /// For a local directory, the node of its first use.
     pub node: Option<NodeId>,
     /// What is noted about that directory.
@@ -136,14 +140,18 @@ impl PersistentVolume {
         };
         let has_left = |claim: &ObjectKey| store.is_over(claim) || store.object(claim).is_some_and(|of| has_other(of));
         let reference = spec.get("claimRef").filter(|reference| reference["name"].is_string());
+        let is_released = claim.as_ref().is_some_and(has_left);
+        let provisioner = volume_claim::provisioning::provisioner_of(state).map(str::to_owned);
+        let vacated = state.get(VACATED_NOTE).and_then(|note| note.as_str()?.parse().ok());
         PersistentVolume {
             key: state.key().clone(),
+            awaits_pods: is_released && provisioner.is_some() && vacated != claim,
             source: provisioned_folder(state.key().name(), spec).or_else(|| source(spec)),
             affinity: NodeAffinity::of_volume(&spec["nodeAffinity"]),
-            is_released: claim.as_ref().is_some_and(has_left),
+            is_released,
             claim,
             deletes_on_release: spec["persistentVolumeReclaimPolicy"] == "Delete",
-            provisioner: volume_claim::provisioning::provisioner_of(state).map(str::to_owned),
+            provisioner,
             node: volume_claim::node(state),
             folder: FolderState::of(state),
             is_copied: spec["csi"]["driver"] == copies::PROVISIONER,
@@ -191,6 +199,12 @@ impl PersistentVolume {
         }
         edits.extend(claim.node.as_ref().map(VolumeClaim::bind));
         edits
+    }
+
+    /// The edit that notes that no pod of this claim runs any more.
+    #[must_use]
+    pub fn vacate(claim: &ObjectKey) -> Edit {
+        Edit::set(VACATED_NOTE, Scalar::str(&claim.to_string()))
     }
 
     /// The edit that sets a volume's capacity.

@@ -123,6 +123,8 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
                 continue;
             }
             let volume = (*resource == PERSISTENT_VOLUMES).then(|| PersistentVolume::of(store, object));
+            state.retained.extend(volume.iter().filter(|volume| !volume.deletes_on_release).map(|_| name.clone()));
+            state.locks.extend(is_lock(store, object.key()).then(|| object.key().uid(&store.cluster()).to_string()));
             if let Some(volume) = volume.filter(PersistentVolume::is_provisioned) {
                 state.warnings.extend(about_retained(node, &volume));
                 continue;
@@ -150,6 +152,12 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
         }
     }
     (state, all)
+}
+
+/// Whether an object is of a kind that holds locks, and a strict account has written it.
+fn is_lock(store: &skein_crdt_state::Store, key: &ObjectKey) -> bool {
+    ["ConfigMap", "Endpoints"].contains(&key.kind().as_str())
+        && store.object(&store.proposal_record(&key.name_key())).is_some()
 }
 
 /// The keys of the workloads whose pods share their images, by their uids.

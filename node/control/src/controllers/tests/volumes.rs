@@ -295,7 +295,13 @@ fn an_external_provisioner_is_asked_for_a_volume_and_left_to_delete_it() {
     let made = world
         .create(&NameKey::root(&Kind::new("PersistentVolume"), "made"), &json!({"metadata": metadata, "spec": spec}));
     assert!(why(&mut world, &key).contains("bound to the PersistentVolume made"));
+    let workload = world.create_in("Deployment.apps", "db", &with_claim(1));
+    world.settle_running();
+    let (_, pod) = world.pods().remove(0);
+    world.delete(&workload);
     world.delete(&key);
+    assert!(why(&mut world, &made).contains("once the deleted pods of that namespace have stopped"));
+    world.retract_pod(&pod);
     assert!(why(&mut world, &made).contains("example.com/shares is to delete it"));
     assert!(world.store.is_live(&made));
 }

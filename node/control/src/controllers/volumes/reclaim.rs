@@ -9,6 +9,7 @@
 //! 4. If the policy has become `Delete` again, the PersistentVolume goes after its data. Without it, the data would be kept for good.
 //! 5. Lost data is given up only at the user's request, which names the claim's uid and counts once.
 //! 6. A released volume of an external provisioner stays until that deletes it: only the object tells it which files to remove.
+//!    It shows as released only once the pods that were deleted with its claim have stopped.
 
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey};
 use skein_model::copies::{Record, SNAPSHOT_KIND, Volume};
@@ -37,7 +38,10 @@ pub(in crate::controllers) fn plan(builder: &mut PlanBuilder<'_>) {
         }
     }
     for volume in view.policies.volumes.values() {
-        if volume.is_released && volume.deletes_on_release && volume.provisioner.is_none() {
+        if let Some(claim) = volume.claim.as_ref().filter(|_| volume.awaits_pods) {
+            let is_vacant = claim.namespace().is_none_or(|namespace| !view.ending_in.contains(namespace));
+            edit(builder, &volume.key, Vec::from_iter(is_vacant.then(|| PersistentVolume::vacate(claim))));
+        } else if volume.is_released && volume.deletes_on_release && volume.provisioner.is_none() {
             reclaim(builder, volume);
         } else if volume.deletion.awaits(VOLUME_PROTECTION) && (volume.is_released || volume.claim.is_none()) {
             builder.delete(&volume.key, volume.deletion.release(VOLUME_PROTECTION));
