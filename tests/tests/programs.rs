@@ -105,8 +105,14 @@ fn set_is_made_again(cluster: &mut Cluster) -> Outcome<String> {
 fn service_ends(cluster: &mut Cluster) -> Outcome<String> {
     let (api, path) = (cluster.api(1), core(NAMESPACE, "services/lb"));
     let spec = json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/lb", "ports": [{"port": 80}]});
-    api.create(&core(NAMESPACE, "services"), &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "lb"}, "spec": spec}))?;
-    api.create(&core(NAMESPACE, "endpoints"), &json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "lb"}}))?;
+    api.create(
+        &core(NAMESPACE, "services"),
+        &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "lb"}, "spec": spec}),
+    )?;
+    api.create(
+        &core(NAMESPACE, "endpoints"),
+        &json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "lb"}}),
+    )?;
     api.patch(&format!("{path}/status"), &json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}))?;
     let changed = api.patch(&path, &json!({"spec": {"type": "ClusterIP"}}))?;
     ensure(changed["status"]["loadBalancer"] == json!({}), || changed.to_string())?;

@@ -264,7 +264,8 @@ async fn end_sooner(
 async fn is_displaced(shell: &Shell, pod: &Rendered) -> Result<bool, Status> {
     let is_of_slot = pod.filled.as_ref().is_some_and(|key| key.kind().as_str() == SLOT_KIND);
     let Some(name) = pod.value["spec"]["nodeName"].as_str().filter(|_| is_of_slot) else { return Ok(false) };
-    let node = shell.backend.get(ApiRef { kind: resource::NODES.kind(), namespace: "".into(), name: name.into() }).await?;
+    let node =
+        shell.backend.get(ApiRef { kind: resource::NODES.kind(), namespace: "".into(), name: name.into() }).await?;
     let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
     Ok(node.is_some_and(|node| !skein_values::json::elements(&node.value["status"]["conditions"]).any(is_ready)))
 }

@@ -119,7 +119,9 @@ impl<'a> Plan<'a> {
 
     /// With the backup's policy, the next deletion of its claim would take data that someone has since chosen to keep.
     fn keep_retained(&mut self, volume: &mut Object) {
-        if let Some(policy) = volume.value.pointer_mut("/spec/persistentVolumeReclaimPolicy").filter(|it| **it != "Retain") {
+        if let Some(policy) =
+            volume.value.pointer_mut("/spec/persistentVolumeReclaimPolicy").filter(|it| **it != "Retain")
+        {
             *policy = "Retain".into();
             self.lines.push(format!("keep    the policy Retain of {}", volume.title()));
         }

@@ -186,7 +186,9 @@ impl<'v> Volumes<'v> {
             volume.claim.as_ref().map(|claim| format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name()));
         let summary = match claim {
             Some(claim) if volume.awaits_pods => {
-                format!("The claim {claim} is gone. It is released once the deleted pods of that namespace have stopped.")
+                format!(
+                    "The claim {claim} is gone. It is released once the deleted pods of that namespace have stopped."
+                )
             }
             Some(claim) if volume.is_released && volume.deletes_on_release && volume.provisioner.is_some() => {
                 let provisioner = volume.provisioner.as_deref().unwrap_or_default();
