@@ -10,11 +10,12 @@ use std::time::Duration;
 use skein_tests::cluster::Cluster;
 use skein_tests::daemon::{self, Start};
 use skein_tests::failure::{Failure, Outcome, ensure};
-use skein_tests::lab::Lab;
+use skein_tests::lab::{Host, Lab};
 use skein_tests::lan_name;
 use skein_tests::steps::{Steps, say};
 use skein_tests::wait::eventually;
 
+mod projects;
 mod verbs;
 
 const LAPTOP: usize = 6;
@@ -36,19 +37,40 @@ const USERS: [(&str, &[&str]); 3] = [
 fn a_laptop_sees_and_runs_the_cluster_with_its_users_rights() -> Outcome<()> {
     let cluster = Cluster::form(Lab::build(5, 1)?, 5)?;
     cluster.namespace("shop")?;
-    for (user, flags) in USERS {
-        let kubeconfig = Start::on(cluster.lab().host(1)).skein_output(&[&["kubeconfig"], flags].concat())?;
-        std::fs::write(cluster.lab().host(LAPTOP).directory.join(user), kubeconfig)?;
-    }
+    write_kubeconfigs(&cluster, &USERS)?;
     let (cluster, mut steps) = (RefCell::new(cluster), Steps::of("the page and the command line"));
     steps.run("the command line", || verbs::all(&cluster.borrow()), || cluster.borrow_mut().evidence());
     steps.run("the page", || browse(&mut cluster.borrow_mut()), || cluster.borrow_mut().evidence());
     steps.end()
 }
 
+/// The host after the members.
+fn laptop(cluster: &Cluster) -> &Host {
+    cluster.lab().host(cluster.lab().hosts().len())
+}
+
+fn write_kubeconfigs(cluster: &Cluster, users: &[(&str, &[&str])]) -> Outcome<()> {
+    for &(user, flags) in users {
+        let kubeconfig = Start::on(cluster.lab().host(1)).skein_output(&[&["kubeconfig"], flags].concat())?;
+        std::fs::write(laptop(cluster).directory.join(user), kubeconfig)?;
+    }
+    Ok(())
+}
+
+/// A script of the browser on the laptop, with the folder for its screenshots as its first argument.
+fn script(cluster: &Cluster, path: &str) -> Outcome<Command> {
+    let laptop = laptop(cluster);
+    let screenshots =
+        std::env::var_os("SKEIN_SCREENSHOTS").map_or_else(|| laptop.directory.join("screenshots"), PathBuf::from);
+    std::fs::create_dir_all(&screenshots)?;
+    let mut node = laptop.netns.command("timeout");
+    node.args([PATIENCE_S, "node", path]).arg(screenshots).env("SKEIN_BROWSER_MODULES", MODULES);
+    Ok(node)
+}
+
 /// `skein` on the laptop, as a user.
 fn skein(cluster: &Cluster, user: &str) -> Outcome<Command> {
-    let laptop = cluster.lab().host(LAPTOP);
+    let laptop = laptop(cluster);
     let mut skein = laptop.netns.command(daemon::binary()?);
     skein.env("KUBECONFIG", laptop.directory.join(user)).env_remove("SKEIN_DATA_DIR").stdin(Stdio::null());
     Ok(skein)
@@ -74,11 +96,7 @@ fn links(cluster: &Cluster, user: &str) -> Outcome<(String, String)> {
 
 fn browse(cluster: &mut Cluster) -> Outcome<String> {
     let laptop = cluster.lab().host(LAPTOP);
-    let screenshots =
-        std::env::var_os("SKEIN_SCREENSHOTS").map_or_else(|| laptop.directory.join("screenshots"), PathBuf::from);
-    std::fs::create_dir_all(&screenshots)?;
-    let mut node = laptop.netns.command("timeout");
-    node.args([PATIENCE_S, "node", SCRIPT]).arg(screenshots).env("SKEIN_BROWSER_MODULES", MODULES);
+    let mut node = script(cluster, SCRIPT)?;
     let links = USERS.iter().map(|(user, _)| links(cluster, user)).collect::<Outcome<Vec<_>>>()?;
     node.args(links.iter().map(|(link, _)| link)).arg(&links[0].1);
     let host = cluster.lab().host(1);

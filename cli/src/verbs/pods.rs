@@ -86,6 +86,7 @@ mod tests {
         };
         let about = About { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: String::new() };
         Workload {
+            project: None,
             about,
             ready: 0,
             wanted: 0,

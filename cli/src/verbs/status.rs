@@ -173,7 +173,8 @@ mod tests {
         };
         let (pods, word) = (vec![pod("h2", State::Gone), pod("h1", State::Ok)], "ready".to_owned());
         let about = About::default();
-        let workload = Workload { about, ready: 1, wanted: 1, state: State::Ok, word, image: String::new(), pods };
+        let workload =
+            Workload { about, ready: 1, wanted: 1, state: State::Ok, word, image: String::new(), pods, project: None };
         assert_eq!(row(workload)[5], "h1,h2(unreachable)");
     }
 }

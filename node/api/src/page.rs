@@ -13,6 +13,7 @@ use skein_compose::Cluster;
 use skein_kube::body::decode_yaml;
 use skein_kube::status::Status;
 use skein_web::compose::Pasted;
+use skein_web::project::{self, Project};
 use skein_web::{files, manifest, yaml};
 use tokio::sync::Semaphore;
 
@@ -66,6 +67,7 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
             json!({"texts": aside(move || Vec::from_iter(objects.iter().map(yaml::print))).await?})
         }
         Some("compose") => compose(shell, call).await?,
+        Some("project") => project(shell, call).await?,
         Some("phone") => phone::offer(shell, call).await?,
         _ => return Err(Status::no_such_resource()),
     };
@@ -87,6 +89,19 @@ async fn compose(shell: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
     }
     let (user, random) = (call.user(), random()?);
     aside(move || pasted.plan(&cluster, user, now_ms() / 1000, random)).await?.map_err(invalid)
+}
+
+/// What the caller may not list is left out, unless that is the services themselves.
+async fn project(shell: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+    let request: project::Request = body(&call.body)?;
+    let mut cluster = Cluster::new(&request.namespace);
+    for (kind, path) in request.lists().map_err(invalid)? {
+        match ask(shell, call, Method::GET, &path, None).await {
+            Err(status) if status.code == 404 || (status.code == 403 && kind != "Deployment") => {}
+            list => cluster.set(kind, &list?),
+        }
+    }
+    Ok(json!(aside(move || Project::of(&cluster, &request)).await?.map_err(invalid)?))
 }
 
 /// Calls Kubernetes' API as the sender of `call`.

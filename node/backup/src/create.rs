@@ -191,6 +191,7 @@ async fn send(
 async fn left_out(cluster: &dyn Cluster, state: &State, options: &Options) -> Vec<String> {
     let mut sentences = state.warnings.clone();
     sentences.extend(omitted::sentences(&state.objects));
+    sentences.extend(omitted::advice(&state.objects));
     if state.shares_images && !options.images {
         let next = "--images includes those that no registry has";
         match cluster.own_images(used_images(state)).await {

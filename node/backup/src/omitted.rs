@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::Value;
+use skein_values::compose::PROJECT_LABEL;
 use skein_values::json::elements;
 
 use crate::objects::Object;
@@ -41,6 +42,27 @@ pub(crate) fn sentences<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Ve
         all.extend(places(object).iter().map(|place| format!("{place} of {} is left out", object.title())));
     }
     all
+}
+
+/// One sentence for each Compose project whose services write to such a place of their host.
+pub(crate) fn advice(objects: &[Object]) -> Vec<String> {
+    let writers = objects.iter().filter(|object| object.pod_spec().is_some_and(writes_to_host));
+    let projects = writers.filter_map(|object| object.value["metadata"]["labels"][PROJECT_LABEL].as_str());
+    let sentence = |project| {
+        format!(
+            "what the Compose project {project} writes to its host is left out; to move that into volumes, which backups hold, run in its \
+             folder: sudo skein compose migrate"
+        )
+    };
+    BTreeSet::from_iter(projects).into_iter().map(sentence).collect()
+}
+
+fn writes_to_host(spec: &Value) -> bool {
+    let mounts = || elements(&spec["containers"]).flat_map(|container| elements(&container["volumeMounts"]));
+    let is_written =
+        |volume: &Value| mounts().any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true);
+    elements(&spec["volumes"])
+        .any(|volume| volume["hostPath"].is_object() && place(volume).is_some() && is_written(volume))
 }
 
 fn place(volume: &Value) -> Option<String> {

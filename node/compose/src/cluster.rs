@@ -254,6 +254,12 @@ impl Cluster {
         }
     }
 
+    /// The Secret with its record.
+    #[must_use]
+    pub fn record_secret(&self) -> Option<&Value> {
+        self.find("Secret", RECORD)
+    }
+
     /// All of a kind, of any namespace.
     pub(crate) fn all<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Value> {
         self.objects.iter().filter(move |object| object["kind"] == kind)
@@ -326,7 +332,10 @@ impl Cluster {
     }
 
     /// The workloads of the named services, or all.
-    pub(crate) fn named(&self, services: &[String]) -> Result<Vec<&Value>, Problem> {
+    ///
+    /// # Errors
+    /// When the cluster does not have one.
+    pub fn named(&self, services: &[String]) -> Result<Vec<&Value>, Problem> {
         let all: Vec<String> = self.workloads().flat_map(|workload| summary_of(workload).services).collect();
         if let Some(unknown) = services.iter().find(|name| !all.contains(name)) {
             let next = if all.is_empty() {

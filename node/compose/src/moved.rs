@@ -108,7 +108,7 @@ impl Moved {
 
 impl Cluster {
     /// The project's claims, but for those that are being deleted.
-    pub(crate) fn claims(&self) -> impl Iterator<Item = &Value> {
+    pub fn claims(&self) -> impl Iterator<Item = &Value> {
         self.own().filter(|one| one["kind"] == CLAIM && one["metadata"]["deletionTimestamp"].is_null())
     }
 

@@ -11,7 +11,7 @@ use crate::names::HOSTNAME;
 use crate::plan::claims_of;
 
 /// The fewest machines of which a majority remains when one is lost.
-const MACHINES_FOR_A_MAJORITY: usize = 3;
+pub const MACHINES_FOR_A_MAJORITY: usize = 3;
 /// How the ties begin that `migrate` may undo.
 const MOVABLE: [&str; 2] = ["the path ", "the volume "];
 
@@ -120,10 +120,13 @@ pub fn survival(cluster: &Cluster) -> Vec<String> {
 
 fn is_movable(tie: &Tie) -> bool {
     let Tie::Own(ties) = tie else { return false };
-    ties.iter().any(|tie| match tie.strip_prefix(MOVABLE[0]) {
-        Some(path) => !crate::moved::is_of_system(path.as_ref()),
-        None => tie.starts_with(MOVABLE[1]) && tie.ends_with("no copy"),
-    })
+    ties.iter().any(|tie| is_movable_path(tie) || (tie.starts_with(MOVABLE[1]) && tie.ends_with("no copy")))
+}
+
+/// Whether one of [`Outlook::ties`] is a folder or a file that `migrate` may move.
+#[must_use]
+pub fn is_movable_path(tie: &str) -> bool {
+    tie.strip_prefix(MOVABLE[0]).is_some_and(|path| !crate::moved::is_of_system(path.as_ref()))
 }
 
 /// Whether a claim has more than one copy.

@@ -18,7 +18,7 @@ export function volumes(namespace, pods) {
   const names = pods.flatMap(({ spec }) => spec.volumes ?? []).map(one => one.persistentVolumeClaim?.claimName);
   if (!names.some(Boolean)) return false;
   const claims = watched(CLAIMS, namespace).items.filter(({ metadata }) => names.includes(metadata.name));
-  const row = claimRows(watched(PODS, namespace).items, 'h3');
+  const row = claimRows(watched(PODS, namespace).items, 'h3', namespace);
   return claims.length > 0 && section('Volumes', rows('ul.entries.volumes', claims.sort(byMetadata), row));
 }
 

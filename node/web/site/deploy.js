@@ -17,6 +17,7 @@ import { count } from './words.js';
 /** The largest file, which leaves room in a request for its quoting. */
 const FILE_BYTES_LIMIT = 2 << 20;
 const STATES = { create: 'ok', change: 'busy', delete: 'bad', refused: 'bad', unchanged: 'done' };
+const DEPLOYING = { title: 'Preview', verb: 'Deploy', done: 'Deployed' };
 
 const ownNamespace = () => session.namespace || 'default';
 
@@ -33,7 +34,7 @@ export function deployPage() {
   const state = pageState('deploy', { text: '', version: 0, namespace: ownNamespace(), ...compose });
   const isAllowed = Boolean(state.text) || mayDeploy();
   const refusal = isAllowed === undefined ? loading() : empty('You may not deploy now', 'The role “edit” allows that.');
-  const content = state.rows ? previewStep(state) : textStep(state);
+  const content = state.rows ? previewStep(state, DEPLOYING) : textStep(state);
   return [crumbs(['Workloads', link('workloads')]), top('Deploy', []), isAllowed ? content : refusal];
 }
 
@@ -52,10 +53,9 @@ function textStep(state) {
     })();
   const oninput = ({ target }) => target.files[0] && onfile(target.files[0]);
   const onpreview = working(state, async () => {
-    const { text, namespace, project, home, variables, adopt = false } = state;
-    const compose = { project, home, variables, adopt, ignore: state.ignore.split(/[\s,]+/).filter(Boolean) };
+    const { text, namespace } = state;
     const oncompose = isCompose => Object.assign(state, { isCompose });
-    state.plan = await planOf(text, namespace || ownNamespace(), compose, oncompose);
+    state.plan = await planOf(text, namespace || ownNamespace(), composeOptions(state), oncompose);
     state.rows = await preview(state.plan);
   });
   const text = textField('Manifest or Compose file', state, { rows: 16, placeholder: 'Paste it here, or drop a file.' });
@@ -69,46 +69,63 @@ function textStep(state) {
   );
 }
 
+/** What the fields say of a Compose file, as its plan takes it. */
+export function composeOptions({ project, home, variables, ignore, adopt = false, removeOrphans = false }) {
+  return { project, home, variables, adopt, removeOrphans, ignore: ignore.split(/[\s,]+/).filter(Boolean) };
+}
+
+const checkbox = (state, name) => input(state, name, { type: 'checkbox', checked: state[name] });
+
 /** Each names its flag of `skein compose up`, since the messages do. */
 function composeFields(state) {
+  return [
+    labelled('Project (-p)', input(state, 'project')),
+    labelled('Variables (.env)', textField('Variables (.env)', state, { name: 'variables', rows: 3 })),
+    projectFields(state),
+    labelled('Take over the project (--adopt)', checkbox(state, 'adopt')),
+  ];
+}
+
+/** Those that an update has too. */
+export function projectFields(state) {
   const oninput = ({ target }) => {
     state.home = target.value;
   };
   const option = name => h('option', { key: name, value: name, selected: name === state.home }, name || 'None');
   const machines = ['', ...cluster.status.machines.map(({ name }) => name)].map(option);
   return [
-    labelled('Project (-p)', input(state, 'project')),
     labelled('Machine with its paths (--home)', h('select', { oninput }, machines)),
     labelled('Attributes to leave out (--ignore)', input(state, 'ignore')),
-    labelled('Variables (.env)', textField('Variables (.env)', state, { name: 'variables', rows: 3 })),
-    labelled('Take over the project (--adopt)', input(state, 'adopt', { type: 'checkbox', checked: state.adopt })),
+    labelled('Delete services that it lacks (--remove-orphans)', checkbox(state, 'removeOrphans')),
   ];
 }
 
-function previewStep(state) {
+/** Shows `state.plan`, below `intro`. `check` is awaited before it is carried out, and may throw. */
+export function previewStep(state, { title, verb, done, intro, check = async () => {} }) {
   const { plan, rows } = state;
   const changes = rows.filter(({ verb }) => verb !== 'unchanged').length;
   const isRefused = rows.some(row => row.error);
   const back = () => Object.assign(state, { rows: undefined });
   const ondeploy = working(state, async () => {
-    const warnings = (await carryOut(plan).finally(back)).map(warning => `Warning: ${warning}`);
-    tell([`Deployed: ${count(changes, 'change')}.`, ...warnings].join(' '), { stays: warnings.length > 0 });
-    location.hash = link('workloads');
+    const warnings = (await check().then(() => carryOut(plan)).finally(back)).map(warning => `Warning: ${warning}`);
+    tell([`${done}: ${count(changes, 'change')}.`, ...warnings].join(' '), { stays: warnings.length > 0 });
+    location.hash = plan.manager === 'skein-compose' ? link('project', plan.namespace) : link('workloads');
   });
   const untried = rows.filter(row => row.isUntried).length;
   const doubt = `The cluster can check ${count(untried, 'object')} only after the steps before, so it may still refuse.`;
   let summary = changes ? `This would make ${count(changes, 'change')}.` : 'The cluster has all this already.';
   if (isRefused) summary = 'The cluster refuses some of it, so nothing is deployed.';
   return step(
-    'Preview',
+    title,
     h('p.soft', {}, summary),
     notes([...plan.warnings, ...(untried ? [doubt] : [])]),
+    intro,
     h('ul.plan', {}, rows.map(planRow)),
     outcome(state),
     h(
       'div.buttons.below',
       {},
-      changes > 0 && !isRefused && button('Deploy', ondeploy, 'button.main'),
+      changes > 0 && !isRefused && button(verb, ondeploy, 'button.main'),
       button('Back', working(state, back)),
     ),
   );

@@ -37,9 +37,10 @@ export async function attempt(change, success) {
 /**
  * Asks one question. Resolves to `true`, or to the chosen number if `number` is given; to undefined if cancelled.
  * `content` is shown below the lines, and its fields must be valid. Without `yes` there is nothing to agree to.
- * A `harmful` one begins with the focus on Cancel.
+ * A `harmful` one begins with the focus on Cancel. `further` is the text of a second answer that goes further, and is
+ * what that resolves to.
  */
-export function ask({ title, lines, yes, harmful = false, number, content }) {
+export function ask({ title, lines, yes, further, harmful = false, number, content }) {
   let answer;
   const accept = () => {
     if (![...dialog.querySelectorAll('input')].every(input => input.reportValidity())) return;
@@ -47,13 +48,18 @@ export function ask({ title, lines, yes, harmful = false, number, content }) {
     dialog.close();
   };
   const field = number !== undefined && numberField(number);
-  const cancel = button(yes ? 'Cancel' : 'Close', () => dialog.close());
+  const cancel = button(yes || further ? 'Cancel' : 'Close', () => dialog.close());
+  const goFurther = () => {
+    answer = further;
+    dialog.close();
+  };
   const confirm = yes && button(yes, accept, harmful ? 'button.harmful' : 'button.main');
   const body = h('div', {}, lines.filter(Boolean).map(line => h('p', {}, line)), field && stepper(field), content);
-  dialog.replaceChildren(h('h2', { id: 'ask-title' }, title), body, h('div.buttons', {}, cancel, confirm));
+  const buttons = h('div.buttons', {}, cancel, confirm, further && button(further, goFurther, 'button.harmful'));
+  dialog.replaceChildren(h('h2', { id: 'ask-title' }, title), body, buttons);
   dialog.showModal();
   const first = dialog.querySelector('input');
-  (first ?? (harmful || !yes ? cancel : confirm)).focus();
+  (first ?? (harmful || further || !yes ? cancel : confirm)).focus();
   first?.select();
   dialog.onkeydown = event => {
     if (event.key !== 'Enter' || event.isComposing || !event.target.matches('input')) return;

@@ -42,7 +42,8 @@ export function historyPage(kind, namespace, name) {
 
 const timeOf = ({ time, timeMs }) => h('time', { datetime: time, title: time }, moment(timeMs));
 
-function operation(item) {
+/** An operation's row in a timeline. */
+export function operation(item) {
   const { id, summary, user, machine, tool, changes } = item;
   const origin = [user && `by ${user}`, tool && `with ${tool}`, machine && `on ${machine}`].filter(Boolean).join(' ');
   const details = () => {

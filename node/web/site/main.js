@@ -13,6 +13,8 @@ import { objectPage } from './object.js';
 import { objectsPage } from './objects.js';
 import { loading, top } from './parts.js';
 import { podPage } from './pod.js';
+import { editProjectPage } from './project-edit.js';
+import { projectPage } from './project.js';
 import { route } from './routes.js';
 import { drawSearch } from './search.js';
 import { servicesPage } from './services.js';
@@ -28,6 +30,8 @@ const VIEWS = new Map([
   ['', [nowPage, '']],
   ['workloads', [workloadsPage, 'workloads']],
   ['workload', [workloadPage, 'workloads']],
+  ['project', [projectPage, 'workloads']],
+  ['edit-project', [editProjectPage, 'workloads']],
   ['pod', [podPage, 'workloads']],
   ['machines', [machinesPage, 'machines']],
   ['machine', [machinePage, 'machines']],

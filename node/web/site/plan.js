@@ -8,6 +8,7 @@ import { compare } from './diff.js';
 import { sleep } from './drawing.js';
 import { resourceOfObject } from './kinds.js';
 import { objectPath } from './resources.js';
+import { usePath } from './volumes.js';
 import { named } from './words.js';
 import { editable, parse, print } from './yaml.js';
 
@@ -26,13 +27,30 @@ const nameOf = ({ kind, metadata }) => named({ kind, ...metadata });
 export async function planOf(text, namespace, compose, oncompose) {
   const { objects, compose: isCompose } = await parse(text);
   oncompose(Boolean(isCompose));
-  if (isCompose) {
-    const plan = await request('/skein/v1/page/compose', { method: 'POST', body: { text, ...compose } });
-    return { manager: 'skein-compose', ...plan };
-  }
+  if (isCompose) return composePlan({ text, ...compose });
   if (!objects.length) throw new Error('The text has no object. Paste a manifest or a Compose file.');
   const steps = objects.toSorted((a, b) => rank(a) - rank(b)).map(object => ({ action: 'apply', object }));
   return { manager: 'skein-ui', namespace, steps, warnings: [] };
+}
+
+/** The same for a Compose file with its variables and flags. */
+export async function composePlan(body) {
+  const plan = await request('/skein/v1/page/compose', { method: 'POST', body });
+  const warnings = [...(await snapshotWarnings(plan)), ...plan.warnings];
+  return { ...plan, manager: 'skein-compose', warnings };
+}
+
+/**
+ * Says which of the claims whose services get another image will get no snapshot before that. A dry run says so too,
+ * but a Job is replaced, and so has none.
+ */
+async function snapshotWarnings({ namespace, updatedClaims = [] }) {
+  if (!updatedClaims.length) return [];
+  const { items, warnings } = await request(usePath(namespace));
+  const lacking = items.filter(({ name, noSnapshot }) => noSnapshot && updatedClaims.includes(name));
+  const warning = ({ name, noSnapshot }) =>
+    `the claim ${name} gets no snapshot before this update, so no undo can bring its data back: ${noSnapshot}`;
+  return [...lacking.map(warning), ...warnings.map(why => `a claim may get no snapshot before this update: ${why}`)];
 }
 
 /** Resolves to a step's path, or to undefined if its kind is unknown. Its object gets a namespace if it needs one. */
@@ -81,7 +99,10 @@ async function tryOut(step, plan, earlier, row) {
     !(await readIfThere(objectPath({ version: 'v1', plural: 'namespaces' }, { name: namespace })));
   // The cluster cannot try what rests on an earlier step.
   row.isUntried = !path || isReplaced || lacksNamespace;
-  const onwarning = text => row.warnings.push(text);
+  const onwarning = text => {
+    const news = text.split('; ').filter(part => !plan.warnings.includes(part));
+    if (news.length) row.warnings.push(news.join('; '));
+  };
   const result = row.isUntried ? object : await send(path, step, plan.manager, { onwarning }, true);
   const before = current && !isReplaced ? editable(current) : undefined;
   // A new object is shown as it was written: the defaults would bury that.

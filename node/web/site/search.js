@@ -25,6 +25,7 @@ export function openSearch() {
 
 function candidates(pages) {
   const { machines, workloads } = cluster.status;
+  const projects = new Set(workloads.map(({ project }) => project).filter(Boolean));
   const objects = [
     ...workloads.map(({ about }) => about).filter(about => about.kind !== 'Pod'),
     ...Object.entries(WATCHED).flatMap(([kind, resource]) =>
@@ -35,6 +36,7 @@ function candidates(pages) {
   return [
     ...pages.map(({ title, path }) => ({ name: title, note: 'Page', href: link(path) })),
     ...machines.map(({ name }) => ({ name, note: 'Machine', href: link('machine', name) })),
+    ...[...projects].map(name => ({ name, note: 'Compose project', href: link('project', name) })),
     ...objects.map(about => ({ name: about.name, note: `${about.kind} in ${about.namespace}`, href: linkTo(about) })),
   ];
 }

@@ -80,7 +80,7 @@ function endpointStates(services, slices) {
 }
 
 /** A link, made from its parts so that no text of a user can change its scheme or host; else the plain address. */
-function webLink(scheme, host, port, path = '') {
+export function webLink(scheme, host, port, path = '') {
   const origin = `${scheme}://${host}${port ? `:${port}` : ''}`;
   if (!PLAIN_HOST.test(host) || !URL.canParse(origin)) return `${origin}${path}`;
   const url = new URL(origin);

@@ -6,7 +6,7 @@ import { h } from './dom.js';
 import { may } from './facts.js';
 import { resourceOfKind } from './kinds.js';
 import { notes } from './parts.js';
-import { bytes, count, named, shortened } from './words.js';
+import { age, bytes, count, listed, named, shortened } from './words.js';
 
 /** An undo may wait for pods to end and for a volume's data. */
 const UNDO_TIMEOUT_MS = 600_000;
@@ -55,13 +55,15 @@ export async function undo(id) {
   if (isUndoing) return;
   isUndoing = true;
   try {
-    const agreed = await agree(await post({ id, dryRun: true }));
+    const plan = await post({ id, dryRun: true });
+    const planWithData = plan.snapshots?.length > 0 && (await post({ id, dryRun: true, withData: true }));
+    const agreed = await agree(plan, planWithData);
     if (!agreed) return;
     tell('Undoing…', { stays: true });
     const { done, whole, missing, warnings, pending = [] } = await post({ id, ...agreed });
     if (!done) throw new Error(['Nothing was undone.', ...missing].join(' '));
     if (pending.length > 0) throw new Error(`The earlier state is not back: ${pending.join('; ')}.`);
-    const outcome = whole === false ? 'It is undone in part.' : 'It is undone.';
+    const outcome = whole === false ? 'It is undone in part.' : `It is undone${agreed.withData ? ', with its data' : ''}.`;
     tell([outcome, ...warnings].join(' '), { stays: warnings.length > 0 });
   } catch (error) {
     tell(error.message, { failed: true });
@@ -74,22 +76,49 @@ function volumeLine({ namespace, name, bytes: size, fate }) {
   return `The present volume of ${namespace}/${name}${typeof size === 'number' ? `, ${bytes(size)},` : ''} ${fate}.`;
 }
 
+function snapshotLine({ namespace, name, takenMs, bytes: size }) {
+  const snapshot = `its snapshot from ${age(takenMs)} ago, ${bytes(size)}`;
+  return `${namespace}/${name} returns to ${snapshot}, without what was written since.`;
+}
+
+const part = (title, texts, state) => texts.length > 0 && [h('h3', {}, title), notes(texts, state)];
+
+/** What an undo with data does beyond the plain one, and the text of its button if any snapshot can return. */
+function dataOffer(plain, { snapshots, volumes, missing, restarts }) {
+  const returning = snapshots.filter(({ returns }) => returns);
+  const obstacles = missing.filter(text => !plain.missing.includes(text));
+  if (!returning.length) return { content: part('Its data cannot be taken back', obstacles, 'bad') };
+  const displaced = volumes.filter(({ uid }) => !plain.volumes.some(other => other.uid === uid));
+  const content = [
+    h('h3', {}, 'Only if you take it back with its data'),
+    notes([...returning.map(snapshotLine), ...displaced.map(volumeLine)]),
+    restarts.length > 0 && h('p.soft', {}, `That restarts ${listed(restarts.map(named))}.`),
+    part('Data that cannot be taken back', obstacles, 'bad'),
+  ];
+  return { content, further: missing.length > 0 ? 'Take back the rest with its data' : 'Take back with its data' };
+}
+
 /** Resolves to the options of the undo, or to undefined if the user does not want it. */
-async function agree({ operation, steps, leftAlone, missing, warnings, volumes = [], restarts = [] }) {
+async function agree(plan, planWithData) {
+  const { operation, steps, leftAlone, missing, warnings, volumes = [], restarts = [] } = plan;
   const partial = missing.length > 0;
-  const part = (title, texts, state) => texts.length > 0 && [h('h3', {}, title), notes(texts, state)];
+  const { content: data, further } = planWithData ? dataOffer(plan, planWithData) : {};
   const content = h(
     'div.wide',
     {},
     part('Cannot be brought back', missing, 'bad'),
     part('Volumes that it deletes', volumes.map(volumeLine), 'bad'),
+    data,
     steps.length > 0 && [h('h3', {}, 'What it does'), changeList(steps, TO_DO)],
     part('Pods that it restarts', restarts.map(named), 'busy'),
     part('Left alone', leftAlone, 'busy'),
     notes(warnings),
   );
-  const lines = [`${operation.summary}, by ${operation.user}.`, !steps.length && 'There is nothing left to undo.'];
-  const yes = steps.length > 0 && (partial ? 'Undo the rest' : 'Undo');
+  const nothing = further ? 'Only its data is left to take back.' : 'There is nothing left to undo.';
+  const lines = [`${operation.summary}, by ${operation.user}.`, !steps.length && nothing];
+  const yes = steps.length > 0 && `${partial ? 'Undo the rest' : 'Undo'}${further ? ', keep the data' : ''}`;
   const harmful = partial || volumes.length > 0 || steps.some(({ action }) => action === 'deleted');
-  return (await ask({ title: 'Undo this?', lines, content, yes, harmful })) && { partial };
+  const answer = await ask({ title: 'Undo this?', lines, content, yes, further, harmful });
+  if (further && answer === further) return { withData: true, partial: planWithData.missing.length > 0 };
+  return answer && { partial };
 }

@@ -1,6 +1,8 @@
 // The page of volumes: each claim, who uses it, and where its data is.
 
+import { encoded } from './api.js';
 import { h } from './dom.js';
+import { polled } from './facts.js';
 import { volumeGraph } from './graphs.js';
 import { crumbs, empty, filter, linkButton, missing, rows, soft, stateWord, top, whenLoaded } from './parts.js';
 import { CLAIMS, PODS, VOLUMES } from './resources.js';
@@ -8,25 +10,35 @@ import { historyLink, link, yamlLink } from './routes.js';
 import { cluster, isSame } from './status.js';
 import { troubles } from './troubles.js';
 import { watched, watchedWidely } from './watch.js';
-import { byMetadata } from './words.js';
+import { age, byMetadata, bytes } from './words.js';
 
 /** How many of a claim's pods are named; the others are counted. */
 const USERS_LIMIT = 4;
 /** A part of a condition's message that says how far a copy is. */
 const COPYING = /^copying to .+: (\d+) %$/;
+/** Each answer has the claims' machines add up their files. */
+const USE_LIFE_MS = 30_000;
+
+/** Where the use and the last backup of claims are, in a namespace or in all for ''. */
+export const usePath = (namespace, name = '') => encoded`/skein/v1/volumes?namespace=${namespace}&name=${name}`;
 
 const conditionOf = (claim, type) => claim.status?.conditions?.find(condition => condition.type === type);
 
-/** A function that draws a claim's row, given the pods that may use it. Its name is the heading `heading`. */
-export function claimRows(allPods, heading) {
+/**
+ * A function that draws a claim's row, given the pods that may use it. Its name is the heading `heading`.
+ * `namespace` and `name` narrow the claims that are measured.
+ */
+export function claimRows(allPods, heading, namespace = '', name = '') {
+  const described = polled(usePath(namespace, name), USE_LIFE_MS).value?.items ?? [];
+  const uses = new Map(described.map(use => [`${use.namespace}/${use.name}`, use]));
   const volumes = new Map(watched(VOLUMES, '').items.map(volume => [volume.metadata.name, volume]));
   const users = usersByClaim(allPods);
   const measured = cluster.status.volumes ?? [];
   const fills = new Map(measured.map(({ about, fill }) => [`${about.namespace}/${about.name}`, fill]));
   return claim => {
-    const name = `${claim.metadata.namespace}/${claim.metadata.name}`;
-    const pods = (users.get(name) ?? []).map(({ pod }) => pod);
-    return claimRow(claim, volumes.get(claim.spec.volumeName), pods, fills.get(name), heading);
+    const key = `${claim.metadata.namespace}/${claim.metadata.name}`;
+    const pods = (users.get(key) ?? []).map(({ pod }) => pod);
+    return claimRow(claim, volumes.get(claim.spec.volumeName), pods, dataLines(uses.get(key), fills.get(key)), heading);
   };
 }
 
@@ -35,7 +47,7 @@ export function volumePage(namespace, name) {
   const about = { kind: 'PersistentVolumeClaim', namespace, name };
   const list = watched(CLAIMS, namespace, name);
   if (list.loaded && !list.items.length) return missing(name);
-  const row = claimRows(watched(PODS, namespace).items, 'h2');
+  const row = claimRows(watched(PODS, namespace).items, 'h2', namespace, name);
   const controls = [linkButton('YAML', yamlLink(about)), linkButton('History', historyLink(about))];
   return [
     crumbs(['Volumes', link('volumes')]),
@@ -67,13 +79,29 @@ function usersByClaim(pods) {
   return Map.groupBy(uses.filter(use => use.claim), ({ pod, claim }) => `${pod.metadata.namespace}/${claim}`);
 }
 
-function claimRow(claim, volume, pods, fill, heading) {
+/** How much data a claim has, and what would bring it back. */
+function dataLines(use, fill) {
+  const amounts = [typeof use?.usedBytes === 'number' && `${bytes(use.usedBytes)} used`, fill && `${fill.percent} % full`];
+  const backup = use?.backedUpMs ? [soft('Last backup '), `${age(use.backedUpMs)} ago`] : soft('No backup is known');
+  return [
+    amounts.some(Boolean) && h('p', {}, amounts.filter(Boolean).join(', ')),
+    use && h('p', {}, backup),
+    use?.noSnapshot && h('p', {}, stateWord({ state: 'busy', word: `no snapshot before an update: ${use.noSnapshot}` })),
+  ];
+}
+
+/** The path that `skein compose migrate` has moved into a claim. */
+function formerPath({ metadata: { annotations = {} } }) {
+  const [path, isFile, original] = ['path', 'file', 'original'].map(key => annotations[`compose.skein.dev/${key}`]);
+  return path && h('p', {}, soft(`Was the ${isFile ? 'file' : 'folder'} `), h('code', {}, original ?? path));
+}
+
+function claimRow(claim, volume, pods, data, heading) {
   const { metadata, spec, status } = claim;
   const size = status?.capacity?.storage ?? spec.resources?.requests?.storage;
   const kind = [size, spec.storageClassName].filter(Boolean).join(' of class ');
   const state = h('p', {}, stateWord(claimState(claim, pods)));
-  const used = fill && h('p', {}, `${fill.percent} % full`);
-  const lines = [state, used, copies(claim), location(volume), usedBy(pods)];
+  const lines = [state, formerPath(claim), data, copies(claim), location(volume), usedBy(pods)];
   const name = h('a', { href: link('volume', metadata.namespace, metadata.name) }, metadata.name);
   return h(
     'li',

@@ -32,7 +32,7 @@ export function workloadPage(kind, namespace, name) {
   const template = object && templateOf(object);
   const line = [stateWord(workload), h('span', {}, readiness(workload)), h('span', {}, `${kind} in ${namespace}`)];
   return [
-    crumbs(['Workloads', link('workloads')]),
+    crumbs(['Workloads', link('workloads')], workload.project && [namespace, link('project', namespace)]),
     top(name, line, controls(workload, template)),
     troubles(trouble => isSame(trouble.about, about)),
     template && addresses(namespace, template.metadata?.labels ?? {}),

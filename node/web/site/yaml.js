@@ -33,7 +33,8 @@ export function editable(object) {
   return rest;
 }
 
-function decoded(base64) {
+/** A Secret's value as text; undefined if it is none. */
+export function decoded(base64) {
   try {
     const bytes = Uint8Array.from(atob(base64), char => char.charCodeAt(0));
     const text = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes);

@@ -1,10 +1,15 @@
 //! Plans `skein compose up` for a pasted file. The page shows the steps and carries them out with its user's rights.
 //!
 //! The file is alone: it reads nothing of the machine that plans, neither files nor variables.
+//!
+//! The file and its variables are kept beside the record, in its Secret. So they are written and undone with the objects that they stand
+//! for, they outlast `down`, and they go once the command line writes the record, from files of its own.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_compose::plan::{self, Request, Step};
@@ -15,14 +20,19 @@ const FOLDERS: &str = "/srv";
 const FILE: &str = "compose.yaml";
 const VARIABLES_FILE: &str = ".env";
 /// What the project's record has in place of the computer at which `up` was typed.
-const PLACE: &str = "the page";
+pub(crate) const PLACE: &str = "the page";
+/// The keys of the file and of its variables in the record's Secret. `site/project-edit.js` reads them.
+const SOURCE_KEYS: [&str; 2] = [FILE, "variables"];
+/// The most that is kept of both, in bytes: half of what a Secret holds.
+const MAX_SOURCE_BYTES: usize = 512 << 10;
+const NOT_KEPT: &str = "the file and its variables have more than 512 KiB, so they are not kept for editing";
 /// The label that names a pod's workload.
 const WORKLOAD: &str = "compose.skein.dev/workload";
 const UNINSPECTED: &str = "the page does not look into images: data is kept only in the volumes that the file names";
 
 /// A file, and the flags of `up`.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(deny_unknown_fields, default, rename_all = "camelCase")]
 pub struct Pasted {
     text: String,
     /// The text of `.env`.
@@ -33,6 +43,7 @@ pub struct Pasted {
     home: String,
     ignore: Vec<String>,
     adopt: bool,
+    remove_orphans: bool,
 }
 
 /// All that stands in the way, one to a line.
@@ -114,6 +125,7 @@ impl Pasted {
         let request = Request {
             home: Some(self.home.clone()).filter(|home| !home.is_empty()),
             adopt: self.adopt,
+            remove_orphans: self.remove_orphans,
             ignore: self.ignore.clone(),
             hostname: PLACE.to_owned(),
             user,
@@ -121,13 +133,46 @@ impl Pasted {
             random,
             ..Request::default()
         };
-        let up = plan::up(&project, &folder, cluster, &request, &|_, _, _| false)?;
+        let mut up = plan::up(&project, &folder, cluster, &request, &|_, _, _| false)?;
+        let record = plan::record(&project, &folder, cluster, &request).map_err(|problem| vec![problem])?.secret();
+        up.steps.retain(|step| !matches!(step, Step::Apply(object) if *object == record));
+        let record = self.kept_in(record);
+        let not_kept = (!has_source(&record)).then(|| NOT_KEPT.to_owned());
+        if cluster.record_secret().is_none_or(|stored| !has_same_data(stored, &record)) {
+            up.steps.insert(0, Step::Apply(record));
+        }
+        let updated = json!(plan::updated_claims(cluster, &up.steps, &|_| false));
         let steps = up.namespace.map(Step::Apply).into_iter().chain(up.steps);
         let steps = steps.map(|step| shown(step, &cluster.namespace)).collect::<Result<Vec<_>, _>>()?;
         let warnings = project.warnings.iter().chain(&up.translation.warnings).map(ToString::to_string);
-        let warnings: Vec<String> = warnings.chain([UNINSPECTED.to_owned()]).collect();
-        Ok(json!({"namespace": cluster.namespace, "steps": steps, "warnings": warnings}))
+        let warnings: Vec<String> = warnings.chain(not_kept).chain([UNINSPECTED.to_owned()]).collect();
+        Ok(json!({"namespace": cluster.namespace, "steps": steps, "warnings": warnings, "updatedClaims": updated}))
     }
+
+    /// The record's Secret with the file and its variables, unless they are too large.
+    fn kept_in(&self, mut secret: Value) -> Value {
+        if self.text.len() + self.variables.len() <= MAX_SOURCE_BYTES {
+            for (key, text) in SOURCE_KEYS.into_iter().zip([&self.text, &self.variables]) {
+                secret["data"][key] = STANDARD.encode(text).into();
+            }
+        }
+        secret
+    }
+}
+
+/// Whether a record's Secret has a pasted file.
+pub(crate) fn has_source(secret: &Value) -> bool {
+    secret["data"][FILE].is_string()
+}
+
+/// Empty for what is no text.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or("")
+}
+
+/// An empty value may be stored as none.
+fn has_same_data(stored: &Value, wanted: &Value) -> bool {
+    SOURCE_KEYS.into_iter().chain(["record"]).all(|key| text(&stored["data"][key]) == text(&wanted["data"][key]))
 }
 
 fn shown(step: Step, namespace: &str) -> Result<Value, Refusal> {
@@ -148,7 +193,7 @@ fn shown(step: Step, namespace: &str) -> Result<Value, Refusal> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
@@ -165,6 +210,56 @@ mod tests {
         let template = &steps.last().unwrap()["object"]["spec"]["template"];
         assert_eq!(template["spec"]["containers"][0]["image"], "nginx:2");
         assert_eq!(template["metadata"]["labels"][WORKLOAD], "web");
+    }
+
+    fn plan_in(cluster: &Cluster, text: &str, variables: &str) -> Value {
+        let pasted = Pasted { text: text.into(), variables: variables.into(), home: "h1".into(), ..Pasted::default() };
+        pasted.plan(cluster, "ann".into(), 1, "salt".into()).unwrap()
+    }
+
+    /// A cluster after the plan for a file has been applied.
+    pub(crate) fn deployed(cluster: &Cluster, text: &str, variables: &str) -> Cluster {
+        let plan = plan_in(cluster, text, variables);
+        cluster.with(plan["steps"].as_array().unwrap().iter().map(|step| step["object"].clone()))
+    }
+
+    const DATABASE: &str = "name: blog
+services:
+  db: {image: 'db:${TAG}', restart: always, environment: {PASSWORD: '${PASSWORD}'}, volumes: ['data:/data']}
+volumes: {data: {}}
+";
+
+    #[test]
+    fn the_file_and_its_variables_are_kept_only_in_the_record_and_written_when_they_change() {
+        let variables = "TAG=1\nPASSWORD=0071e10";
+        let first = plan_in(&Cluster::new("blog"), DATABASE, variables);
+        assert!(!first.to_string().contains("0071e10"));
+        let record = &first["steps"][1];
+        assert_eq!(record["path"], "/api/v1/namespaces/blog/secrets/compose");
+        assert_eq!(record["object"]["data"]["variables"], STANDARD.encode(variables));
+        assert_eq!(first["steps"].as_array().unwrap().iter().filter(|step| step["path"] == record["path"]).count(), 1);
+
+        let cluster = deployed(&Cluster::new("blog"), DATABASE, variables);
+        assert_eq!(plan_in(&cluster, DATABASE, variables)["steps"], json!([]));
+        let commented = format!("{DATABASE}# A remark.\n");
+        let second = plan_in(&cluster, &commented, variables);
+        assert_eq!(second["steps"][0]["object"]["data"][FILE], STANDARD.encode(commented));
+        assert!(second["steps"][1].is_null());
+    }
+
+    #[test]
+    fn a_file_that_is_too_large_to_keep_leaves_no_earlier_one() {
+        let cluster = deployed(&Cluster::new("blog"), DATABASE, "TAG=1");
+        let plan = plan_in(&cluster, &format!("{DATABASE}#{}", "x".repeat(MAX_SOURCE_BYTES)), "TAG=1");
+        assert!(plan["steps"][0]["object"]["data"]["record"].is_string() && !has_source(&plan["steps"][0]["object"]));
+        assert!(plan["warnings"].to_string().contains(NOT_KEPT));
+    }
+
+    #[test]
+    fn only_a_new_image_makes_a_claim_one_of_an_update() {
+        let cluster = deployed(&Cluster::new("blog"), DATABASE, "TAG=1");
+        assert_eq!(plan_in(&cluster, DATABASE, "TAG=2")["updatedClaims"], json!(["data"]));
+        assert_eq!(plan_in(&cluster, DATABASE, "TAG=1\nPASSWORD=new")["updatedClaims"], json!([]));
     }
 
     #[test]

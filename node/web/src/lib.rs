@@ -5,5 +5,6 @@ pub mod compose;
 pub mod files;
 pub mod manifest;
 pub mod phone;
+pub mod project;
 pub mod status;
 pub mod yaml;

@@ -192,6 +192,9 @@ pub struct Workload {
     pub image: String,
     /// Its pods, the worst first.
     pub pods: Vec<Pod>,
+    /// The Compose project of which it is a service, by its namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 /// A pod of a workload.

@@ -53,6 +53,12 @@ export async function fault(name) {
   if (value !== 'done') throw new Error(`the lab answered @${name} with ${value}`);
 }
 
+/** Has the lab run a line of shell on h1, and resolves to what it printed. The lab ends the test if it fails. */
+export async function run(script) {
+  console.log(`@run ${script}`);
+  return JSON.parse((await answers.next()).value);
+}
+
 /** Lets the process end although the lab keeps its input open. */
 export function endFaults() {
   input.close();

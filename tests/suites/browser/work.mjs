@@ -93,7 +93,7 @@ export async function deployCompose({ user, api, place }) {
   await user.press('Preview');
   await user.sees('.plan li', 'create', `Deployment ${place}-wiki/wiki`);
   await user.press('Deploy');
-  await user.sees('.workloads li', `Deployment in ${place}-wiki`);
+  await user.sees('.members li', 'wiki', 'bb:1');
   const { spec } = await api.get(deployment(`${place}-wiki`, 'wiki'));
   assert.equal(spec.template.spec.containers[0].image, 'bb:1');
   await api.delete(core(`${place}-wiki`));

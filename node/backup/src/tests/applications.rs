@@ -47,6 +47,20 @@ async fn host_folders_are_named_by_the_backup_its_check_and_the_restore() {
 }
 
 #[tokio::test]
+async fn a_compose_project_that_writes_to_its_host_is_told_to_migrate() {
+    for (is_read_only, project, is_told) in
+        [(false, Some("shop"), true), (true, Some("shop"), false), (false, None, false)]
+    {
+        let container = json!({"volumeMounts": [{"name": "data", "readOnly": is_read_only}]});
+        let volume = json!({"name": "data", "hostPath": {"path": "/srv/shop/data"}});
+        let mut web = app("web", "", &json!({"containers": [container], "volumes": [volume]}));
+        web.value["metadata"]["labels"] = json!({skein_values::compose::PROJECT_LABEL: project});
+        let (made, said) = Shelf::new().await.attempt(&cluster(vec![web]), 0, Options::default()).await;
+        assert!(made.is_ok() && said.contains("sudo skein compose migrate") == is_told, "{said}");
+    }
+}
+
+#[tokio::test]
 async fn builds_and_unchosen_volumes_are_named_as_left_out() {
     let (shelf, mut source) = (Shelf::new().await, Fake::shop());
     source.state.objects.push(app("web", "", &json!({"containers": [{"image": "web:1"}]})));

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use skein_api::shell::now_ms;
 use skein_api::stream_kind::StreamKind;
-use skein_control::controllers::drill::{self as control, Loss};
+use skein_control::controllers::drill::{self as control, Cause, Loss};
+use skein_control::view::View;
 use skein_core::node::Node;
 use skein_gossip::NodeId;
 use skein_images::Images;
-use skein_web::status::drill::{Drill, Forecast, Prediction, Scope, Service, Stop};
+use skein_values::compose::PROJECT_LABEL;
+use skein_web::status::drill::{Drill, Forecast, LocalData, Prediction, Scope, Service, Stop};
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -136,21 +138,42 @@ fn forecast(drill: &control::Drill, scope: Scope, name: &str, lost: &BTreeSet<No
         machines,
         majority_remains: loss.majority_remains,
         moves: loss.moves,
-        stops: loss.stops.iter().take(MAX_STOPS).map(in_words).collect(),
+        stops: loss.stops.iter().take(MAX_STOPS).map(|stop| in_words(drill.view(), stop)).collect(),
         more: loss.stops.len().saturating_sub(MAX_STOPS),
         moves_in: loss.moves_in.clone(),
         more_in: loss.stops.iter().skip(MAX_STOPS).filter_map(|stop| stop.key.namespace()).map(str::to_owned).collect(),
     }
 }
 
-fn in_words(stop: &control::Stop) -> Stop {
+/// What a command could move of the data that stops something.
+fn local_data(view: &View, stop: &control::Stop) -> LocalData {
+    let workload = view.workload(&stop.key);
+    let sets = workload.into_iter().flat_map(|workload| &workload.sets).filter(|set| !set.slots.is_empty());
+    let templates = Vec::from_iter(sets.map(|set| &set.spec.template));
+    let has_project_path = templates.iter().any(|it| it.needs.keeps_data && it.labels.contains_key(PROJECT_LABEL));
+    let namespace = stop.key.namespace().unwrap_or_default();
+    let mut claims = Vec::new();
+    for known in view.volume_claims.values().filter(|known| known.key.namespace() == Some(namespace)) {
+        let name = known.key.name();
+        let is_meant =
+            known.key == stop.key || templates.iter().any(|it| it.needs.volume_claims.iter().any(|own| own == name));
+        // A PersistentVolume that somebody wrote cannot be converted.
+        if is_meant && !known.claim.is_copied && known.claim.volume.is_none() {
+            claims.push(format!("{namespace}/{name}"));
+        }
+    }
+    LocalData { claims, has_project_path }
+}
+
+fn in_words(view: &View, stop: &control::Stop) -> Stop {
+    let command = if stop.cause == Cause::LocalData { local_data(view, stop).advice() } else { None };
     let (kind, namespace, name) = (stop.key.kind().as_str(), stop.key.namespace().unwrap_or_default(), stop.key.name());
     let whole = format!("{} {namespace}/{name}", kind.split_once('.').map_or(kind, |(short, _)| short));
     let (pods, remaining) = (stop.pods, stop.remaining);
     Stop {
         what: if remaining == 0 { whole } else { format!("{pods} of {} pods of {whole}", pods + remaining) },
         why: stop.cause.why(),
-        advice: stop.cause.advice().to_owned(),
+        advice: command.unwrap_or_else(|| stop.cause.advice().to_owned()),
         kind: kind.to_owned(),
         namespace: namespace.to_owned(),
         name: name.to_owned(),

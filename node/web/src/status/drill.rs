@@ -77,6 +77,30 @@ impl Stop {
     }
 }
 
+/// What a workload or a claim keeps on one machine alone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalData {
+    /// The claims of the class `local`, as `NAMESPACE/NAME`.
+    pub claims: Vec<String>,
+    /// Whether it is a service of a Compose project that writes to a path of its machine.
+    pub has_project_path: bool,
+}
+
+impl LocalData {
+    /// The command that would give it copies, in a sentence; `None` if there is no such command.
+    #[must_use]
+    pub fn advice(&self) -> Option<String> {
+        if self.has_project_path {
+            return Some(
+                "To move it to replicated volumes, run in the project's folder: sudo skein compose migrate".into(),
+            );
+        }
+        let commands =
+            Vec::from_iter(self.claims.iter().map(|claim| format!("skein volume convert {claim} --to copies")));
+        (!commands.is_empty()).then(|| format!("To give it copies: {}", commands.join("; ")))
+    }
+}
+
 impl Forecast {
     /// What is lost, as part of a sentence.
     #[must_use]
@@ -162,6 +186,17 @@ pub enum Request {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn local_data_has_a_command_unless_it_is_a_path_of_no_project() {
+        let claims = LocalData { claims: vec!["a/b".into(), "a/c".into()], has_project_path: false };
+        let both = "To give it copies: skein volume convert a/b --to copies; skein volume convert a/c --to copies";
+        assert_eq!(claims.advice().as_deref(), Some(both));
+        assert!(
+            LocalData { has_project_path: true, ..claims }.advice().is_some_and(|it| it.ends_with("compose migrate"))
+        );
+        assert_eq!(LocalData::default().advice(), None);
+    }
 
     #[test]
     fn the_status_names_only_what_would_stop_altogether_and_for_a_lasting_reason() {

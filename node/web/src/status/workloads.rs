@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::compose::PROJECT_LABEL;
 use skein_values::json::elements;
 
 use super::pod::{self, Health};
@@ -99,7 +100,19 @@ impl Group<'_> {
             restarts: pod::containers(pod).filter_map(|container| container["restartCount"].as_u64()).sum(),
         };
         let image = text(&spec["containers"][0]["image"]).to_owned();
-        Workload { about, ready, wanted, state: health.state, word, image, pods: self.pods.iter().map(pod).collect() }
+        // A bare pod with the label is a one-off command.
+        let is_service = about.kind != "Pod" && self.object["metadata"]["labels"][PROJECT_LABEL] == *about.namespace;
+        let project = is_service.then(|| about.namespace.clone());
+        Workload {
+            about,
+            ready,
+            wanted,
+            state: health.state,
+            word,
+            image,
+            pods: self.pods.iter().map(pod).collect(),
+            project,
+        }
     }
 
     fn counts(&self) -> (u64, u64) {

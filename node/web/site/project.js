@@ -1,0 +1,171 @@
+// The page of a Compose project: its services and their addresses, whether it survives its machine, its volumes, and its
+// last changes. What it shows is decided in src/project.rs.
+
+import { encoded, request } from './api.js';
+import { h } from './dom.js';
+import { fact, may, polled } from './facts.js';
+import { operation } from './history.js';
+import { button, command, crumbs, empty, linkButton, missing, rows, section, soft, stateWord } from './parts.js';
+import { top, whenAnswered } from './parts.js';
+import { CLAIMS, PODS, SECRETS } from './resources.js';
+import { isWorkload, link } from './routes.js';
+import { webLink } from './services.js';
+import { cluster } from './status.js';
+import { troubles } from './troubles.js';
+import { mayUndo, undo } from './undo.js';
+import { claimRows } from './volumes.js';
+import { watched } from './watch.js';
+import { byMetadata, listed } from './words.js';
+import { projectEntry, readiness } from './workloads.js';
+
+/**
+ * @typedef {{ name: string, image: string, state: string, word: string, machines: string[], kind: string,
+ *   workload: string, addresses: string[], ties: string[] }} Service
+ * @typedef {{ name: string, home?: string, ignore: string[], isPasted: boolean, places: string[] }} Origin
+ * @typedef {{ services: Service[], claims: string[], remedies: { text: string, command: string }[], origin?: Origin }} Project
+ * @typedef {{ action: string, kind: string, name: string }} Change
+ * @typedef {{ id: string, summary: string, merge?: object, changes: Change[] }} Operation
+ * @typedef {{ name: string, api: string }} Machine
+ */
+
+const PROJECT_LIFE_MS = 2000;
+/** How many of the project's operations are fetched, and how many of them are shown. */
+const OPERATIONS_LIMIT = 20;
+const SHOWN_OPERATIONS_LIMIT = 5;
+/** The Secret with a project's record, and with its file if that was pasted. */
+export const RECORD = 'compose';
+/** An address as `skein compose up` prints it: scheme, host, port, path, and a remark. One with `/udp` has no scheme. */
+const ADDRESS = /^(?:(https?):\/\/)?([^:/ ]+)(?::(\d+))?(\/\S*)?( .*)?$/;
+/** How the summary of an undo ends. */
+const UNDO_OF = /\(undo of (\w+)\)$/;
+
+/**
+ * `{ value, error }` of a project, as the current machine sees it.
+ * @param {string} namespace
+ * @returns {{ value?: Project, error?: Error }}
+ */
+export function polledProject(namespace) {
+  const { machine, machines } = /** @type {{ machine: string, machines: Machine[] }} */ (statusNow());
+  const host = machines.find(({ name }) => name === machine)?.api.replace(/:\d+$/, '') || machine;
+  const load = () => request('/skein/v1/page/project', { method: 'POST', body: { namespace, host, machines: machines.length } });
+  return fact(`${machine} project ${namespace}`, load, PROJECT_LIFE_MS);
+}
+
+/** @returns {any} A page is drawn only once there is a status. */
+const statusNow = () => cluster.status;
+
+/** @param {string} namespace */
+export function projectPage(namespace) {
+  if (!namespace) return missing();
+  const { value: project, error } = polledProject(namespace);
+  if (project && !project.origin && !project.services.length) return missing(namespace);
+  const members = statusNow().workloads.filter((/** @type {{ project?: string }} */ one) => one.project === namespace);
+  const entry = members.length > 0 && projectEntry(namespace, members);
+  const line = [entry && [stateWord(entry), h('span', {}, readiness(entry))], h('span', {}, 'Compose project')];
+  const history = polled(encoded`/skein/v1/history?namespace=${namespace}&limit=${OPERATIONS_LIMIT}`, PROJECT_LIFE_MS);
+  /** @type {Operation[]} The newest first. */
+  const operations = (history.value?.items ?? []).filter((/** @type {Operation} */ item) => !item.merge).reverse();
+  const update = lastUpdate(operations);
+  const controls = [
+    project?.origin?.isPasted && may('patch', SECRETS, namespace) && linkButton('Edit', link('edit-project', namespace)),
+    update && mayUndo(update.changes) && button('Take back', () => undo(update.id)),
+  ];
+  const show = (/** @type {Project} */ { services, claims, remedies, origin }) => [
+    section('Services', serviceList(namespace, services)),
+    services.length > 0 && section('If its machine is lost', survival(services, remedies)),
+    volumes(namespace, claims),
+    origin && section('Its file', originLines(origin)),
+  ];
+  return [
+    crumbs(['Workloads', link('workloads')]),
+    top(namespace, line, controls),
+    troubles((/** @type {{ about?: { namespace: string } }} */ { about }) => about?.namespace === namespace),
+    whenAnswered({ value: project, error }, 'the project', show),
+    operations.length > 0 && section('Changes', rows('ol.timeline', operations, operation, SHOWN_OPERATIONS_LIMIT)),
+  ];
+}
+
+/**
+ * The newest operation that changed the services or the file, and is still in force. The first deployment is no update:
+ * to undo it would delete the project.
+ * @param {Operation[]} operations The newest first.
+ */
+function lastUpdate(operations) {
+  const isRecord = (/** @type {Change} */ { kind, name }) => kind === 'Secret' && name === RECORD;
+  const undone = new Set();
+  for (const item of operations) {
+    const { id, summary, changes } = item;
+    if (undone.has(id)) continue;
+    if (changes.some(change => isRecord(change) && change.action === 'created')) return undefined;
+    const [, undoes] = UNDO_OF.exec(summary) ?? [];
+    if (undoes) undone.add(undoes);
+    else if (changes.some(change => isRecord(change) || isWorkload(change.kind))) return item;
+  }
+  return undefined;
+}
+
+/**
+ * @param {string} namespace
+ * @param {Service[]} services
+ */
+function serviceList(namespace, services) {
+  const row = (/** @type {Service} */ service) => {
+    const { name, image, kind, workload, machines, addresses } = service;
+    const title = h('h3', {}, h('a', { href: link('workload', kind, namespace, workload) }, name));
+    const state = h('p.route', {}, stateWord(service), machines.length > 0 && soft(`on ${listed(machines)}`));
+    return h('li', { key: name }, h('div.name', {}, title, soft(image)), h('div.lines', {}, state, addresses.map(address)));
+  };
+  return services.length ? rows('ul.entries.members', services, row) : empty('No services', 'The project is down.');
+}
+
+/**
+ * Any TCP port may serve the web, so each gets a link.
+ * @param {string} text
+ */
+function address(text) {
+  const [, scheme, host, port, path, remark] = ADDRESS.exec(text) ?? [];
+  if (!host || (!scheme && path)) return h('p', {}, text);
+  return h('p', {}, webLink(scheme ?? 'http', host, port, path), remark && soft(remark));
+}
+
+/**
+ * @param {Service[]} services
+ * @param {Project['remedies']} remedies
+ */
+function survival(services, remedies) {
+  const tied = services.filter(({ ties }) => ties.length > 0);
+  const verdict = tied.length
+    ? { state: 'busy', word: `${listed(tied.map(({ name }) => name))} would stop` }
+    : { state: 'ok', word: 'All services would go on' };
+  return h(
+    'div.lines.survival',
+    {},
+    h('p', {}, stateWord(verdict)),
+    tied.map(({ name, ties }) => h('p', {}, h('b', {}, name), ` is tied by ${ties.join(' and ')}.`)),
+    remedies.map(remedy => h('div.remedy', {}, h('p.soft', {}, remedy.text), command(remedy.command))),
+  );
+}
+
+/**
+ * @param {string} namespace
+ * @param {string[]} names
+ */
+function volumes(namespace, names) {
+  if (!names.length) return false;
+  /** @type {{ metadata: { name: string } }[]} */
+  const all = watched(CLAIMS, namespace, '').items;
+  const claims = all.filter(({ metadata }) => names.includes(metadata.name));
+  const row = claimRows(watched(PODS, namespace, '').items, 'h3', namespace);
+  return section('Volumes', rows('ul.entries.volumes', claims.sort(byMetadata), row));
+}
+
+/** @param {Origin} origin */
+export function originLines({ isPasted, places }) {
+  const where = places.map((place, index) => [index > 0 && ' and ', h('code', {}, place)]);
+  if (isPasted) {
+    const also = places.length > 0 && [' It was also deployed from ', where, ', where the files may differ.'];
+    return h('p', {}, 'It was pasted here, and is kept with its variables in a Secret.', also);
+  }
+  if (!places.length) return h('p', {}, 'It was pasted, and is not kept. To edit it here, deploy it once more.');
+  return [h('p', {}, 'It is edited in ', where, '. To update the project, run there:'), command('skein compose up -d')];
+}

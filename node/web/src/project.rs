@@ -1,0 +1,271 @@
+//! What the page shows of a Compose project: the answer of `/skein/v1/page/project`.
+//!
+//! How its services are and what ties them is decided by `skein_compose`, as for the command line.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use skein_compose::progress::{self, Stage};
+use skein_compose::survival::{self, MACHINES_FOR_A_MAJORITY};
+use skein_compose::{Cluster, Problem, Record};
+
+use crate::compose::{PLACE, has_source, text};
+use crate::status::State;
+
+/// What is read beside the project's namespace.
+const AROUND: [&str; 2] = ["Node", "StorageClass"];
+/// What is not read of that.
+const UNREAD: [&str; 2] = ["ConfigMap", "NetworkPolicy"];
+
+/// Which project is meant. The status tells the page of the machines, also if its user may not list Nodes.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    /// The project's namespace.
+    pub namespace: String,
+    /// The address to name where that of any machine would do.
+    host: String,
+    /// How many machines the cluster has.
+    machines: usize,
+}
+
+/// The request names what cannot be a project's namespace.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} cannot be the namespace of a project")]
+pub struct NoNamespace(String);
+
+impl Request {
+    /// The kinds and paths of the lists that [`Project::of`] needs.
+    ///
+    /// # Errors
+    /// When the namespace would lead to other paths.
+    pub fn lists(&self) -> Result<Vec<(&'static str, String)>, NoNamespace> {
+        let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        if self.namespace.is_empty() || !self.namespace.bytes().all(is_plain) {
+            return Err(NoNamespace(self.namespace.clone()));
+        }
+        let own = Cluster::new(&self.namespace).lists().into_iter().filter(|(kind, _)| !UNREAD.contains(kind));
+        let around = Cluster::AROUND.into_iter().filter(|(kind, _)| AROUND.contains(kind));
+        Ok(own.chain(around.map(|(kind, path)| (kind, path.to_owned()))).collect())
+    }
+}
+
+/// A project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Project {
+    services: Vec<Service>,
+    /// The names of its claims.
+    claims: Vec<String>,
+    /// What would free the services that are tied.
+    remedies: Vec<Remedy>,
+    /// `None`: it has no record, or the user may not read Secrets.
+    origin: Option<Origin>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct Service {
+    name: String,
+    image: String,
+    state: State,
+    word: String,
+    machines: BTreeSet<String>,
+    /// The kind and the name of its workload.
+    kind: String,
+    workload: String,
+    /// As `up` prints them.
+    addresses: Vec<String>,
+    /// What keeps it from surviving the loss of its machine.
+    ties: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct Remedy {
+    text: String,
+    command: String,
+}
+
+/// Where a project comes from, and the flags that it remembers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Origin {
+    name: String,
+    home: Option<String>,
+    ignore: BTreeSet<String>,
+    /// Whether its record has a pasted file.
+    is_pasted: bool,
+    /// Where `up` was typed, as `MACHINE:FOLDER`.
+    places: Vec<String>,
+}
+
+impl Project {
+    /// Describes what a cluster has of a project.
+    ///
+    /// # Errors
+    /// As [`progress::services`].
+    pub fn of(cluster: &Cluster, request: &Request) -> Result<Self, Problem> {
+        let mut outlooks = survival::outlooks_among(cluster, request.machines);
+        let addresses = progress::addresses(cluster, &request.host);
+        let mut services = Vec::new();
+        for service in progress::services(cluster, &[])? {
+            let Some(&workload) = cluster.named(std::slice::from_ref(&service.service))?.first() else { continue };
+            // Services that share a pod share its addresses, which stand with the first.
+            let own = addresses.iter().filter(|[names, _]| names.split(", ").next() == Some(&service.service));
+            let machines = service.containers.iter().map(|container| container.machine.clone());
+            services.push(Service {
+                state: state_of(&service),
+                machines: machines.filter(|machine| !machine.is_empty()).collect(),
+                kind: text(&workload["kind"]).to_owned(),
+                workload: text(&workload["metadata"]["name"]).to_owned(),
+                addresses: own.map(|[_, address]| address.clone()).collect(),
+                ties: outlooks.remove(&service.service).map_or_else(Vec::new, |outlook| outlook.ties),
+                name: service.service,
+                image: service.image,
+                word: service.status,
+            });
+        }
+        let secret = cluster.record_secret();
+        let record = secret.and_then(Record::of);
+        let origin = record.as_ref().map(|record| Origin {
+            name: record.project.clone(),
+            home: record.home.clone(),
+            ignore: record.ignore.clone(),
+            is_pasted: secret.is_some_and(has_source),
+            places: typed_places(record),
+        });
+        let remedies = remedies(cluster, &services, record.as_ref(), request.machines);
+        Ok(Project {
+            services,
+            claims: cluster.claim_names().into_iter().map(str::to_owned).collect(),
+            remedies,
+            origin,
+        })
+    }
+}
+
+fn typed_places(record: &Record) -> Vec<String> {
+    let is_typed = |place: &&String| place.split_once(':').is_none_or(|(computer, _)| computer != PLACE);
+    record.places.iter().filter(is_typed).cloned().collect()
+}
+
+fn state_of(service: &progress::Service) -> State {
+    match service.state {
+        Stage::Stuck | Stage::Failed | Stage::Retrying => State::Bad,
+        Stage::Started if !service.containers.iter().any(progress::Container::is_running) => State::Bad,
+        Stage::Unknown => State::Gone,
+        Stage::Waiting | Stage::Started => State::Busy,
+        Stage::Running => State::Ok,
+        Stage::Completed | Stage::Stopped => State::Done,
+    }
+}
+
+fn remedies(cluster: &Cluster, services: &[Service], record: Option<&Record>, machines: usize) -> Vec<Remedy> {
+    let mut all = Vec::new();
+    let mut ties = services.iter().flat_map(|service| &service.ties).peekable();
+    if ties.peek().is_none() {
+        return all;
+    }
+    let has_path = ties.any(|tie| survival::is_movable_path(tie));
+    if machines == 1 || (machines < MACHINES_FOR_A_MAJORITY && (has_path || cluster.claims().next().is_some())) {
+        let text = "Data moves to another machine only in a cluster of three or more. To add one:";
+        all.push(Remedy { text: text.to_owned(), command: "skein invite".to_owned() });
+    }
+    for claim in cluster.claims().filter(|claim| claim["spec"]["storageClassName"] == "local") {
+        let (namespace, name) = (&cluster.namespace, text(&claim["metadata"]["name"]));
+        all.push(Remedy {
+            text: format!("To give the volume {name} copies on other machines:"),
+            command: format!("skein volume convert {namespace}/{name} --to copies"),
+        });
+    }
+    all.extend(has_path.then(|| migration(record)));
+    all
+}
+
+/// `migrate` reads the project's files on the machine that has its folders.
+fn migration(record: Option<&Record>) -> Remedy {
+    const AIM: &str = "To move its folders and files to replicated volumes";
+    let plain = "sudo skein compose migrate".to_owned();
+    let Some(record @ Record { project, folder, home: Some(home), .. }) = record else {
+        return Remedy { text: format!("{AIM}, run this in the project's folder on its machine:"), command: plain };
+    };
+    let (place, folder) = (format!("{home}:{}", folder.display()), folder.display());
+    if record.places.contains(&place) {
+        return Remedy { text: format!("{AIM}, run this in {folder} on {home}:"), command: plain };
+    }
+    Remedy {
+        text: format!("{AIM}, save its compose.yaml and .env in {folder} on {home}, and run there:"),
+        command: format!("sudo skein compose -p {project} migrate --adopt"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+    use crate::compose::tests::deployed;
+
+    const FILE: &str = "name: blog
+services:
+  my_db: {image: db, restart: always, volumes: ['data:/data']}
+  web: {image: web, restart: always, ports: ['8080:80'], volumes: ['./site:/site']}
+  logs: {image: logs, restart: always, volumes: ['/var/log:/logs']}
+  free: {image: free, restart: always}
+volumes:
+  data: {x-skein: {class: local}}
+";
+
+    fn shown(cluster: &Cluster, machines: usize) -> Project {
+        Project::of(cluster, &Request { namespace: "blog".into(), host: "10.0.0.1".into(), machines }).unwrap()
+    }
+
+    fn commands(project: &Project) -> Vec<&str> {
+        project.remedies.iter().map(|remedy| remedy.command.as_str()).collect()
+    }
+
+    #[test]
+    fn each_service_has_its_workload_addresses_and_ties() {
+        let project = shown(&deployed(&Cluster::new("blog"), FILE, ""), 3);
+        let [free, _, db, web] = &project.services[..] else { panic!("{project:?}") };
+        assert_eq!((&*db.name, &*db.kind, &*db.workload), ("my_db", "Deployment", "my-db"));
+        assert_eq!(db.ties, ["the volume data, which has no copy"]);
+        assert_eq!(web.ties, ["the path /srv/blog/site"]);
+        assert_eq!(web.addresses, ["http://10.0.0.1:8080"]);
+        assert!(free.ties.is_empty() && free.addresses.is_empty());
+        assert_eq!(
+            commands(&project),
+            ["skein volume convert blog/data --to copies", "sudo skein compose -p blog migrate --adopt"]
+        );
+        assert!(project.origin.is_some_and(|origin| origin.is_pasted && origin.places.is_empty()));
+    }
+
+    #[test]
+    fn a_namespace_leads_to_no_other_path() {
+        let lists = |namespace: &str| Request { namespace: namespace.into(), host: String::new(), machines: 1 }.lists();
+        assert!(lists("blog").is_ok() && ["", "a/pods?watch=true&", ".."].iter().all(|name| lists(name).is_err()));
+    }
+
+    #[test]
+    fn only_what_would_help_is_advised() {
+        let only = |service: &str, machines| {
+            let file = format!("name: blog\nservices:\n  web: {{image: web, restart: always, {service}}}\n");
+            commands(&shown(&deployed(&Cluster::new("blog"), &file, ""), machines)).join("; ")
+        };
+        assert_eq!(only("volumes: ['/var/log:/logs']", 3), "");
+        assert_eq!(only("volumes: []", 2), "");
+        assert_eq!(only("volumes: []", 1), "skein invite");
+        assert!(only("volumes: ['./site:/site']", 2).starts_with("skein invite; sudo"));
+    }
+
+    #[test]
+    fn a_project_of_the_command_line_says_where_it_is_edited_unless_the_user_may_not_know() {
+        let mut cluster = deployed(&Cluster::new("blog"), FILE, "");
+        let mut record = cluster.record("blog").unwrap().unwrap();
+        record.places = vec!["h1:/srv/blog".into()];
+        let project = shown(&cluster.with([record.secret()]), 3);
+        assert_eq!(commands(&project)[1], "sudo skein compose migrate");
+        assert!(project.origin.is_some_and(|origin| !origin.is_pasted && origin.places == record.places));
+        cluster.set("Secret", &json!(null));
+        assert_eq!(shown(&cluster, 3).origin, None);
+    }
+}
