@@ -83,7 +83,7 @@ async function deploy({ user, api }) {
 
   const lists = ['/apis/apps/v1/namespaces/notes/deployments', `${CORE}/pods`, `${CORE}/configmaps`, '/skein/v1/history'];
   for (const path of lists) assert.ok(!JSON.stringify(await api.get(path)).includes(PASSWORD), path);
-  assert.equal((await run('skein compose -p notes exec -T plain printenv PASSWORD')).trim(), PASSWORD);
+  assert.equal((await run(`skein compose -p notes exec -T plain sh -c 'echo $PASSWORD'`)).trim(), PASSWORD);
 
   await user.navigate('Workloads');
   await user.sees('.workloads li', 'notes', 'Compose project', 'copied, files and plain');
