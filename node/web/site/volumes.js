@@ -17,7 +17,7 @@ const USERS_LIMIT = 4;
 /** A part of a condition's message that says how far a copy is. */
 const COPYING = /^copying to .+: (\d+) %$/;
 /** Each answer has the claims' machines add up their files. */
-const USE_LIFE_MS = 30_000;
+const USE_LIFE_MS = 15_000;
 
 /** Where the use and the last backup of claims are, in a namespace or in all for ''. */
 export const usePath = (namespace, name = '') => encoded`/skein/v1/volumes?namespace=${namespace}&name=${name}`;

@@ -106,6 +106,14 @@ async function update({ user, api }) {
   assert.ok(!(await user.find('main').textContent()).includes(PASSWORD));
   await user.look('review-project');
 
+  const keep = text => api.patch(`${CORE}/secrets/compose`, { data: { variables: btoa(text) } });
+  await keep('OTHER=1');
+  await user.press('Update');
+  await user.sees('.failure', 'Someone else has updated the project meanwhile');
+  await user.press('Review');
+  await user.sees('.notes li', 'Someone else has updated the project since you began');
+  await keep(variables(1));
+
   await limit(api, null);
   await user.press('Back');
   await user.press('Review');
