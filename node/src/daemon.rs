@@ -59,6 +59,7 @@ mod own_requests;
 mod peer_calls;
 mod peer_clocks;
 mod public;
+mod shares;
 mod stopping;
 mod sync;
 #[cfg(test)]

@@ -54,6 +54,7 @@ mod removal;
 mod removal_apart;
 mod rotation;
 mod security_claims;
+mod shares;
 mod storage;
 mod story_page;
 mod stranger;

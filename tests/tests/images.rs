@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use skein_tests::cluster::Cluster;
 use skein_tests::daemon::Start;
-use skein_tests::failure::{Outcome, ensure};
+use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::lab::Lab;
 use skein_tests::manifests;
 use skein_tests::registry::{self, Registry, build, shell};
@@ -75,6 +75,7 @@ fn a_build_and_a_push_run_on_another_host() -> Outcome<()> {
     runs(&cluster, "web", 2, &[2], "1")?;
     runs(&cluster, "next", 1, &[2], "2")?;
     prints(&cluster, 2, "skein image ls", "pushed")?;
+    prints(&cluster, 1, "skein image outdated | grep deployment/next", "built here")?;
     prints(&cluster, 2, "skein image rm web:1", "no longer has")?;
 
     let fails = || {
@@ -244,4 +245,47 @@ fn what_a_user_pulls_from_a_private_registry_starts_again_without_it() -> Outcom
         "! skein image push noise:1 --archive build/1 && ! skein image push noise:1 --archive /dev/null",
         "no tar archive",
     )
+}
+
+#[test]
+#[ignore = "needs docker-registry; tests/long runs it"]
+fn a_tag_that_has_moved_is_named_with_a_command_that_updates_it() -> Outcome<()> {
+    let cluster = form(3, 2)?;
+    let (host, far) = (cluster.lab().host(1), cluster.lab().host(3));
+    let (local, server) = (format!("localhost:{}", registry::PORT), format!("{}:{}", far.address(), registry::PORT));
+    let serving = Registry::start_private(far)?;
+    let publish = |version: &str| {
+        build(far, &format!("{local}/web:1"), version, 1, 1 << 10)?;
+        shell(far, &format!("echo secret | docker login -u me --password-stdin {local}; docker push {local}/web:1"))
+    };
+    publish("1")?;
+    let kubectl = |words: &str| cluster.kubectl_output(1, &words.split(' ').collect::<Vec<_>>(), "");
+    kubectl(&format!("-n kube-system create configmap skein-registries --from-literal=plain-http={server}"))?;
+    kubectl(&format!(
+        "create secret docker-registry login --docker-server={server} --docker-username=me --docker-password=secret"
+    ))?;
+    kubectl("create serviceaccount puller")?;
+    kubectl(r#"patch serviceaccount puller -p {"imagePullSecrets":[{"name":"login"}]}"#)?;
+    deploy(&cluster, "web", &format!("{server}/web:1"), 0, Some(2))?;
+    kubectl(r#"patch deployment web -p {"spec":{"replicas":1,"template":{"spec":{"serviceAccountName":"puller"}}}}"#)?;
+    runs(&cluster, "web", 1, &[2], "1")?;
+    let row = "skein image outdated | grep '^default '";
+    eventually("the registry's word", TIMEOUT, || prints(&cluster, 1, row, "current"))?;
+
+    publish("2")?;
+    prints(&cluster, 1, row, "outdated")?;
+    kubectl("create namespace other")?;
+    kubectl("-n other create rolebinding anna --clusterrole=view --user=anna")?;
+    let seen = kubectl("--as=anna get --raw /skein/v1/outdated-images")?;
+    ensure(!seen.contains("web"), || seen.clone())?;
+    let answer: serde_json::Value = serde_json::from_str(&shell(host, "skein image outdated -o json")?)?;
+    let advice = answer["items"][0]["command"].as_str().and_then(|command| command.split_once(" && kubectl "));
+    let (pull, restart) = advice.ok_or_else(|| Failure::new(answer.to_string()))?;
+    let login = json!({"auths": {&server: {"username": "me", "password": "secret"}}});
+    shell(host, &format!("mkdir -p logins; echo '{login}' >logins/config.json; {pull}"))?;
+    kubectl(restart)?;
+    eventually("the update", TIMEOUT, || runs(&cluster, "web", 1, &[2], "2"))?;
+    eventually("the registry's word", TIMEOUT, || prints(&cluster, 1, row, "current"))?;
+    drop(serving);
+    prints(&cluster, 1, row, "unknown")
 }

@@ -57,6 +57,7 @@ const URLS: [&str; 51] = [
     "/skein/v1/drill",
     "/skein/v1/sync",
     "/skein/v1/graphs",
+    "/skein/v1/outdated-images",
     "/api/v1/services",
     "/api/v1/secrets",
     "/apis/apps/v1/deployments",

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::look::{Output, Source};
+use super::look::{ListFlags, Output, Source};
 
 /// The verbs of `image`.
 #[derive(Debug, clap::Subcommand)]
@@ -32,6 +32,8 @@ pub(crate) enum ImageVerb {
         #[command(flatten)]
         source: Source,
     },
+    /// Say which running tags have moved in their registries, without pulling
+    Outdated(ListFlags),
     /// Remove a tag that was pushed
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
@@ -51,6 +53,7 @@ impl ImageVerb {
             ImageVerb::Push { source, .. }
             | ImageVerb::Pull { source, .. }
             | ImageVerb::Ls { source, .. }
+            | ImageVerb::Outdated(ListFlags { source, .. })
             | ImageVerb::Rm { source, .. }
             | ImageVerb::Login(source) => source,
         }

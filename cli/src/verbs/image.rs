@@ -1,6 +1,7 @@
-//! `image push`, `pull`, `ls`, `rm` and `login`. The daemon does the work; Docker's own program saves images and keeps logins.
+//! `image push`, `pull`, `ls`, `outdated`, `rm` and `login`. The daemon does the work; Docker's own program saves images and keeps logins.
 
 mod archive;
+mod outdated;
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -42,6 +43,7 @@ pub(crate) async fn run(client: Client, verb: ImageVerb) -> Result<(), Failure> 
             }
             table(&rows)
         }
+        ImageVerb::Outdated(flags) => return outdated::run(&client, &flags).await,
         ImageVerb::Rm { name, .. } => {
             client.delete(&path_of(&name)?).await?;
             vec![format!("The cluster no longer has the tag {name}. Pods that run it go on.")]

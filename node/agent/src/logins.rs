@@ -2,17 +2,14 @@
 
 use skein_model::objects::source::{SourceKind, SourceName, Sources};
 use skein_model::runtime::Login;
-use skein_model::runtime::logins::fitting;
-
-/// The keys under which Secrets have logins, in the newer and in the older form.
-const KEYS: [&str; 2] = [".dockerconfigjson", ".dockercfg"];
+use skein_model::runtime::logins::{SECRET_KEYS, fitting};
 
 /// The logins that fit an image, the closest first, and the Secrets that are not there.
 pub(super) fn logins<'a>(image: &str, secrets: &'a [String], sources: &Sources) -> (Vec<Login>, Vec<&'a str>) {
     let (mut configs, mut missing) = (Vec::new(), Vec::new());
     for name in secrets {
         match sources.get(&SourceName::new(SourceKind::Secret, name)) {
-            Some(secret) => configs.extend(KEYS.into_iter().filter_map(|key| secret.data.get(key))),
+            Some(secret) => configs.extend(SECRET_KEYS.into_iter().filter_map(|key| secret.data.get(key))),
             None => missing.push(name.as_str()),
         }
     }

@@ -109,7 +109,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let made = matches!(verb, "tokens" | "invitations") && !both;
     let expected = if posted || made { Method::POST } else { Method::GET };
     // These are filtered by their caller's rights.
-    let is_open = matches!(verb, "status" | "drill" | "sync" | "graphs");
+    let is_open = matches!(verb, "status" | "drill" | "sync" | "graphs" | "outdated-images");
     if !(private || is_open || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "devices")) {
         return Err(Status::no_such_resource());
     }
@@ -161,6 +161,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
         "devices" => devices(shell).await,
         "why" => why(shell, call).await,
         "status" => overview::serve(shell, call).await,
+        "outdated-images" => crate::outdated::serve(shell, call).await,
         "sync" => crate::sync::serve(shell, call).await,
         "graphs" => crate::usage::graphs::serve(shell, call).await,
         "state-hash" => Ok(json_answer(StatusCode::OK, &json!({"hash": shell.backend.state_hash().await?}))),

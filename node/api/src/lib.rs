@@ -31,6 +31,7 @@ mod limits;
 pub mod logs;
 pub mod managers;
 pub mod metrics;
+mod outdated;
 mod overview;
 mod page;
 mod paging;

@@ -3,8 +3,8 @@
 use serde_json::Value;
 use skein_kube::resource::REPLICATION_CONTROLLERS;
 use skein_kube::status::{Problem, Status};
-use skein_model::objects::needs::third_feature;
-use skein_model::release::THIRD_RELEASE;
+use skein_model::objects::needs::{fourth_feature, third_feature};
+use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
 
 use super::routes::Target;
 use super::shell::Shell;
@@ -12,8 +12,9 @@ use super::shell::Shell;
 /// # Errors
 /// 422 if the object begins to use a feature that not all nodes have.
 pub(super) async fn check(shell: &Shell, target: &Target, current: Option<&Value>, new: &Value) -> Result<(), Status> {
-    let Some(feature) = feature_of(new).filter(|_| current.and_then(feature_of).is_none()) else { return Ok(()) };
-    if shell.backend.release().await? >= THIRD_RELEASE {
+    let Some((needed, feature)) = feature_of(new) else { return Ok(()) };
+    let was_needed = current.and_then(feature_of).is_some_and(|(before, _)| before >= needed);
+    if was_needed || shell.backend.release().await? >= needed {
         return Ok(());
     }
     let problem = Problem::forbidden(feature, "it needs all nodes upgraded; skein peers shows their versions");
@@ -32,9 +33,12 @@ pub(super) async fn warning(shell: &Shell, target: &Target) -> Result<Option<Str
     }))
 }
 
-fn feature_of(object: &Value) -> Option<&'static str> {
+/// The newest feature that an object uses, after its release.
+fn feature_of(object: &Value) -> Option<(u32, &'static str)> {
     let places = ["", "/spec/template", "/spec/jobTemplate/spec/template"];
-    places.into_iter().filter_map(|place| object.pointer(place)).find_map(third_feature)
+    let pods = || places.into_iter().filter_map(|place| object.pointer(place));
+    let fourth = pods().find_map(|pod| fourth_feature(&pod["spec"])).map(|feature| (FOURTH_RELEASE, feature));
+    fourth.or_else(|| pods().find_map(third_feature).map(|feature| (THIRD_RELEASE, feature)))
 }
 
 #[cfg(test)]
@@ -48,8 +52,11 @@ mod tests {
         let pod = json!({"metadata": {"annotations": {"skein.dev/start-after": "db=started"}}});
         let workload = json!({"spec": {"template": pod}});
         for object in [&pod, &workload, &json!({"spec": {"jobTemplate": workload}})] {
-            assert_eq!(feature_of(object), Some("skein.dev/start-after"));
+            assert_eq!(feature_of(object), Some((THIRD_RELEASE, "skein.dev/start-after")));
         }
+        let with_share =
+            json!({"spec": {"template": {"metadata": pod["metadata"], "spec": {"volumes": [{"csi": {}}]}}}});
+        assert_eq!(feature_of(&with_share), Some((FOURTH_RELEASE, "csi volumes")));
         assert_eq!(feature_of(&json!({"spec": {"template": {"spec": {"containers": [{"name": "a"}]}}}})), None);
     }
 }

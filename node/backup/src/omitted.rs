@@ -1,10 +1,11 @@
-//! What applications keep outside claims, where no backup looks: folders of their hosts, and NFS exports.
+//! What applications keep outside claims, where no backup looks: folders of their hosts, and shares.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::Value;
 use skein_values::json::elements;
+use skein_values::shares::{Protocol, Share};
 
 use crate::objects::Object;
 
@@ -44,8 +45,9 @@ pub(crate) fn sentences<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Ve
 }
 
 fn place(volume: &Value) -> Option<String> {
-    if let Some(path) = volume["nfs"]["path"].as_str() {
-        return Some(format!("the NFS export {}:{path}", volume["nfs"]["server"].as_str()?));
+    if let Some(Ok(share)) = Share::of(volume) {
+        let what = if share.protocol == Protocol::Nfs { "NFS export" } else { "SMB share" };
+        return Some(format!("the {what} {share}"));
     }
     let path = volume["hostPath"]["path"].as_str().or_else(|| volume["local"]["path"].as_str())?;
     let is_below = |folder: &str| Path::new(path).starts_with(folder);

@@ -9,6 +9,7 @@ mod ingress;
 mod mounts;
 mod network;
 mod placement;
+mod shares;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};

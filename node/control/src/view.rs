@@ -158,6 +158,8 @@ pub struct NodeView {
     pub is_first_release: bool,
     /// Whether it runs one of the first two.
     pub is_before_third: bool,
+    /// Whether it runs one of the first three.
+    pub is_before_fourth: bool,
     /// Whether its machine is shutting down, or has.
     pub is_shutting_down: bool,
     /// Its engine's capacity.
@@ -206,6 +208,12 @@ impl Place {
 }
 
 impl NodeView {
+    /// Whether it is not known to lack what such shares need.
+    #[must_use]
+    pub fn can_mount(&self, protocol: skein_values::shares::Protocol) -> bool {
+        self.labels.get(protocol.label()).is_none_or(|value| value != "false")
+    }
+
     /// Whether it is reachable, stays so, and its engine responds.
     #[must_use]
     pub fn is_ready(&self) -> bool {

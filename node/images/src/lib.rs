@@ -17,6 +17,7 @@ mod fetch;
 mod holders;
 mod install;
 mod oci;
+pub mod outdated;
 mod peers;
 mod plan;
 mod progress;

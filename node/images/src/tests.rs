@@ -4,6 +4,7 @@
 
 mod endpoint;
 mod like_docker;
+mod outdated;
 mod pulls;
 mod registry;
 

@@ -6,6 +6,7 @@ use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::time::Duration;
 
 pub mod loop_device;
+pub mod mount;
 pub mod priority;
 mod shared_buffer;
 

@@ -219,6 +219,7 @@ pub fn check_new(resource: &Resource, object: Value, fields: FieldValidation) ->
     }
     warnings.extend(effect::warning_of_create(resource));
     warnings.extend(effect::warning_of_class(resource, &object));
+    warnings.extend(effect::warning_of_volume(resource, &object));
     warnings.extend(effect::warning_of_balancer(resource, &object));
     Ok(Checked { object: convert::to_stored(resource, None, stored(resource, object)), warnings })
 }

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 use skein_values::copies::PROVISIONER;
 use skein_values::kind;
+use skein_values::shares::{NFS_DRIVER, SMB_DRIVER, Share};
 use skein_values::storage::{is_external_provisioner, is_local_provisioner};
 
 use crate::resource::Resource;
@@ -25,6 +26,9 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
 pub fn warning_of_class(resource: &Resource, class: &Map<String, Value>) -> Option<String> {
     let text = |field: &str| class.get(field).and_then(Value::as_str).unwrap_or_default();
     let what = match (resource.kind_name, text("provisioner")) {
+        ("StorageClass", NFS_DRIVER | SMB_DRIVER) => {
+            "makes no volumes for it; write a PersistentVolume of that driver for each share".to_owned()
+        }
         ("StorageClass", name) if is_external_provisioner(name) => format!(
             "leaves its claims to the provisioner {name}, which you must run, and mounts only volumes of the types nfs, local and hostPath"
         ),
@@ -37,6 +41,15 @@ pub fn warning_of_class(resource: &Resource, class: &Map<String, Value>) -> Opti
         _ => return None,
     };
     Some(format!("skein stores this {} but {what}", resource.kind_name))
+}
+
+/// The warning for a PersistentVolume of a driver that cannot be mounted.
+#[must_use]
+pub fn warning_of_volume(resource: &Resource, object: &Map<String, Value>) -> Option<String> {
+    let spec = object
+        .get("spec")
+        .filter(|spec| resource.stored_kind == kind::VOLUME_KIND && spec["csi"]["driver"] != PROVISIONER)?;
+    Some(format!("skein stores this PersistentVolume but binds it to no claim: {}", Share::of(spec)?.err()?))
 }
 
 /// The warning for a Service that another load balancer is to offer.

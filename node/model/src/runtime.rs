@@ -91,6 +91,8 @@ pub enum VolumeKind {
         /// Whether they are kept from disks.
         memory: bool,
     },
+    /// An SMB share: the runtime mounts it once for the pod.
+    Smb(Box<storage::SmbMount>),
 }
 
 /// A file of a volume.
@@ -171,8 +173,10 @@ pub enum VolumeLocation {
     Memory,
     /// At this path of the host.
     Host(String),
-    /// On a server.
+    /// On an NFS server.
     Nfs(storage::NfsExport),
+    /// Among the pod's SMB shares. It has the share's server, if that takes TCP connections.
+    Smb(Option<skein_values::shares::Server>),
 }
 
 /// How the message of a probe begins that could not be made because the engine did not answer. It says nothing of the container.

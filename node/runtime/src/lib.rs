@@ -20,6 +20,7 @@ mod pausing;
 mod probe;
 mod process;
 mod removal;
+pub mod servers;
 mod timestamp;
 mod tokens;
 pub mod usage;

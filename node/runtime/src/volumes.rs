@@ -1,11 +1,12 @@
 //! Pod volumes: a directory per pod under the data directory, and one in memory for data that must not reach disk. The agent decides
 //! their contents. `files` swaps files atomically, `beneath` confines paths to their volume, `markers` keeps claims from starting empty,
-//! and `group` applies `fsGroup`.
+//! `group` applies `fsGroup`, and `shares` mounts SMB.
 
 mod beneath;
 mod files;
 mod group;
 pub mod markers;
+mod shares;
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
@@ -23,6 +24,8 @@ use skein_folders::{Reason, RemoveError, remove_tree, size};
 use skein_model::runtime::storage::GroupChange;
 use skein_model::runtime::{FileSpec, Mount, VolumeKind, VolumeLocation, VolumeSpec};
 
+use self::shares::Shares;
+pub use self::shares::{SHARE_VERB, share_main};
 use super::tokens::TokenSigner;
 
 /// Where Linux keeps files in memory.
@@ -35,6 +38,7 @@ pub(super) struct VolumeStore {
     data: PathBuf,
     disk: PathBuf,
     memory: PathBuf,
+    shares: Shares,
     /// The pods whose volumes this run of the daemon has laid out.
     touched: Mutex<BTreeSet<String>>,
     /// By pod and volume: whether the change of its files' group has finished. It may take longer than one request waits.
@@ -50,7 +54,16 @@ impl VolumeStore {
         let name = hex::encode(&digest[..8]);
         let memory = Path::new(MEMORY_ROOT).join(format!("skein-{name}"));
         let (data, disk) = (data_dir.to_path_buf(), data_dir.join("volumes"));
-        VolumeStore { data, disk, memory, touched: Mutex::default(), group_changes: Mutex::default(), signer: None }
+        let shares = Shares::new(&name);
+        VolumeStore {
+            data,
+            disk,
+            memory,
+            shares,
+            touched: Mutex::default(),
+            group_changes: Mutex::default(),
+            signer: None,
+        }
     }
 
     /// Sets the signer for projected tokens.
@@ -82,6 +95,7 @@ impl VolumeStore {
     /// A user-facing message.
     pub(super) fn remove(&self, uid: &str) -> Result<(), String> {
         let uid = sound(uid)?;
+        self.shares.unmount(uid)?;
         for root in [&self.disk, &self.memory] {
             remove_all(&root.join(uid))?;
         }
@@ -108,6 +122,10 @@ impl VolumeStore {
 
     /// Removes what earlier runs of the daemon left of pods that have no container any more.
     pub(super) fn sweep(&self, with_containers: &BTreeSet<&str>) {
+        let is_left = |uid: &String| !with_containers.contains(uid.as_str()) && !self.touched().contains(uid);
+        for why in self.shares.pods().into_iter().filter(is_left).filter_map(|uid| self.shares.unmount(&uid).err()) {
+            tracing::warn!("a share of a deleted pod stays: {why}");
+        }
         for root in [&self.disk, &self.memory] {
             for entry in fs::read_dir(root).into_iter().flatten().flatten() {
                 let name = entry.file_name();
@@ -125,6 +143,7 @@ impl VolumeStore {
     /// Removes the volumes of all pods, and their directory in memory.
     pub(super) fn remove_everything(&self) {
         self.sweep(&BTreeSet::new());
+        self.shares.close();
         // It may never have been made.
         let _ = fs::remove_dir(&self.memory);
     }
@@ -139,6 +158,9 @@ impl VolumeStore {
             VolumeLocation::Host(path) => self.data.join(path),
             VolumeLocation::Nfs(export) => {
                 return Ok(Path::new(&export.path).join(within(&mount.sub_path)?).components().collect());
+            }
+            VolumeLocation::Smb(_) => {
+                return self.shares.source(sound(uid)?, sound(&mount.volume)?, within(&mount.sub_path)?);
             }
             VolumeLocation::Disk => self.disk.join(sound(uid)?).join(sound(&mount.volume)?),
             VolumeLocation::Memory => self.memory.join(sound(uid)?).join(sound(&mount.volume)?),
@@ -205,6 +227,7 @@ impl VolumeStore {
             }
             VolumeKind::Host { path, kind } => host(Path::new(path), kind),
             VolumeKind::Nfs => Ok(()),
+            VolumeKind::Smb(mount) => self.shares.mount(uid, name, mount),
             VolumeKind::Empty { memory } => directory(&at(*memory)?, volume.group),
             VolumeKind::Files { files, memory } => {
                 // Before anything is made: a token belongs in memory alone.

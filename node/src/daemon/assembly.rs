@@ -360,6 +360,7 @@ fn node_config(
     let (peer_addresses, api) = (addresses.peers(), addresses.api());
     let name = entry.file.name.clone();
     let mut labels = machine::labels(&name);
+    labels.extend(super::shares::labels());
     labels.extend(config.site.clone().map(|site| (SITE_LABEL.to_owned(), site)));
     labels.extend(config.roams.map(|roams| (ROAMS_LABEL.to_owned(), roams.to_string())));
     Ok(NodeConfig {

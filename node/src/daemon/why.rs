@@ -61,6 +61,7 @@ pub(super) fn why(
     sentences.extend(node.explain_quorum(&key));
     sentences.extend(of_account);
     sentences.extend(of_images(node, &object));
+    sentences.extend(super::shares::explain(node, &object, &shown.value));
     sentences.extend(of_network(node, &object));
     if *resource == resource::INGRESSES {
         sentences.extend(ingress::explain(node, proxy, &(object.namespace.clone(), object.name.clone())));

@@ -15,6 +15,7 @@ pub mod quantity;
 pub mod rank;
 pub mod schedule;
 pub mod selector;
+pub mod shares;
 pub mod start_after;
 pub mod storage;
 pub mod time;

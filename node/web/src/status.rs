@@ -11,6 +11,7 @@ mod machines;
 mod merge;
 mod notifications;
 mod pod;
+mod shares;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -27,7 +28,9 @@ use serde_json::Value;
 
 pub use self::accounts::StrictAccount;
 pub use self::backups::Backups;
-pub use self::checkup::{AddressState, Checkup, ClockOffset, ClosedPort, DeadEnd, Fill, SecondFolder, SetAside};
+pub use self::checkup::{
+    AddressState, Checkup, ClockOffset, ClosedPort, DeadEnd, DeadServer, Fill, SecondFolder, SetAside,
+};
 pub use self::merge::{Merge, MergedValue};
 pub use self::notifications::FailingTarget;
 pub use self::sites::{Place, SiteFacts};
@@ -274,6 +277,7 @@ impl Status {
         let machines = machines::of(&facts);
         let (mut troubles, mut others) = (machines::troubles(&facts, &machines), Vec::new());
         troubles.extend(sites::troubles(&facts));
+        troubles.extend(shares::troubles(&facts));
         let workloads = workloads::of(&facts, &mut others);
         let volumes = troubles::volumes(&facts);
         others.extend(troubles::of_others(&facts, &volumes));

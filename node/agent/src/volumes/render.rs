@@ -10,7 +10,7 @@ use skein_model::objects::pod::volume::{
 };
 use skein_model::objects::pod::{Container, PodSpec};
 use skein_model::objects::source::{SourceKind, SourceName, Sources};
-use skein_model::runtime::storage::GroupChange;
+use skein_model::runtime::storage::{GroupChange, SmbLogin, SmbMount};
 use skein_model::runtime::{FileSpec, Mount, Propagation, TokenSpec, VolumeKind, VolumeLocation, VolumeSpec};
 
 use crate::environment::{PodFields, expand, field_value, resource_value};
@@ -77,12 +77,16 @@ pub(crate) fn mounts(
             volume.ok_or_else(|| format!("it mounts a volume \"{}\" that the pod does not have", mount.name))?;
         let is_files = is_files(volume);
         let claimed = volume.persistent_volume_claim.as_ref().filter(|_| volume.host_path.is_none());
-        let place = match claimed.map(|claimed| source_of(claimed, sources)).transpose()? {
+        let source = outer_source(volume, sources)?;
+        let is_share_read_only = matches!(&source, Some(VolumeSource::Smb(share)) if share.read_only);
+        let place = match source {
             Some(VolumeSource::Folder(folder)) => VolumeLocation::Host(folder.path),
             Some(VolumeSource::Nfs(export)) => VolumeLocation::Nfs(export),
+            Some(VolumeSource::Smb(share)) => VolumeLocation::Smb(share.server()),
             None => place(volume),
         };
         let is_read_only = claimed.is_some_and(|claimed| claimed.read_only)
+            || is_share_read_only
             || matches!(&place, VolumeLocation::Nfs(export) if export.read_only);
         Ok(Mount {
             volume: mount.name.clone(),
@@ -127,10 +131,40 @@ fn source_of(claimed: &ClaimedVolume, sources: &Sources) -> Result<VolumeSource,
     volume.ok_or_else(|| format!("persistentvolumeclaim \"{}\" has no data on this node", claimed.claim_name))
 }
 
+/// Where the data of a claim or of a `csi` volume is. `None`: the volume is neither.
+fn outer_source(volume: &Volume, sources: &Sources) -> Result<Option<VolumeSource>, String> {
+    match (&volume.persistent_volume_claim, &volume.csi) {
+        _ if volume.host_path.is_some() => Ok(None),
+        (Some(claimed), _) => source_of(claimed, sources).map(Some),
+        (None, Some(csi)) => csi.share(&[]).map(|share| Some(share.into())).map_err(|error| error.to_string()),
+        (None, None) => Ok(None),
+    }
+}
+
+/// Adds the login to a volume's SMB share. A claim brings its own, since that may be in another namespace.
+fn with_login(volume: &Volume, mut mount: SmbMount, sources: &Sources) -> Result<SmbMount, String> {
+    let Some(secret) = &mount.share.secret else { return Ok(mount) };
+    let name = SourceName::new(SourceKind::Secret, &secret.name);
+    let login = match &volume.persistent_volume_claim {
+        Some(claimed) => {
+            let claim = sources.get(&SourceName::new(SourceKind::VolumeClaim, &claimed.claim_name));
+            let missing = || format!("{}, which its PersistentVolume names", name.not_found());
+            claim.and_then(|claim| claim.login.clone()).ok_or_else(missing)?
+        }
+        None => SmbLogin::of(&sources.get(&name).ok_or_else(|| name.not_found())?.data),
+    };
+    if login.username.is_empty() && login.password.is_empty() {
+        return Err(format!("secret \"{}\" has neither a username nor a password", name.name));
+    }
+    mount.login = Some(login);
+    Ok(mount)
+}
+
 fn is_files(volume: &Volume) -> bool {
     volume.host_path.is_none()
         && volume.persistent_volume_claim.is_none()
         && volume.nfs.is_none()
+        && volume.csi.is_none()
         && (volume.config_map.is_some()
             || volume.secret.is_some()
             || volume.downward_api.is_some()
@@ -164,10 +198,14 @@ fn kind(volume: &Volume, pod: &PodFields<'_>) -> Result<VolumeKind, String> {
         }
         return Ok(VolumeKind::Host { path: host.path.clone(), kind: host.kind.clone() });
     }
-    if let Some(claimed) = &volume.persistent_volume_claim {
-        return Ok(match source_of(claimed, pod.sources)? {
+    if let Some(source) = outer_source(volume, pod.sources)? {
+        return Ok(match source {
             VolumeSource::Folder(folder) => VolumeKind::Host { path: folder.path, kind: folder.kind },
             VolumeSource::Nfs(_) => VolumeKind::Nfs,
+            VolumeSource::Smb(share) => {
+                let group = pod.template.spec.security_context.as_ref().and_then(|context| context.fs_group);
+                VolumeKind::Smb(Box::new(with_login(volume, SmbMount { share, login: None, group }, pod.sources)?))
+            }
         });
     }
     if volume.nfs.is_some() {
@@ -373,6 +411,16 @@ mod tests {
         assert_eq!(gone, "MountVolume.SetUp failed for volume \"v\" : secret \"t\" not found");
         assert_eq!(rendered(&json!({"name": "v", "secret": {"secretName": "t", "optional": true}})), Ok(vec![]));
         assert!(rendered(&json!({"name": "v", "configMap": {"name": "big"}})).unwrap_err().contains("may hold"));
+    }
+
+    #[test]
+    fn a_share_is_not_mounted_without_its_login() {
+        let share = |secret: &str| {
+            let attributes = json!({"source": "//nas/films", "secretName": secret});
+            rendered(&json!({"name": "v", "csi": {"driver": "smb.csi.k8s.io", "volumeAttributes": attributes}}))
+        };
+        assert!(share("t").unwrap_err().ends_with("secret \"t\" not found"));
+        assert!(share("s").unwrap_err().ends_with("has neither a username nor a password"));
     }
 
     #[test]

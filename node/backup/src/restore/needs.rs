@@ -13,10 +13,11 @@ type Name = (String, String, String);
 /// The kinds that a pod can wait for.
 const AWAITED: [&str; 4] = ["DaemonSet", "Deployment", "Job", "StatefulSet"];
 /// The fields of a pod's spec, at any depth, that name an object of its namespace: the field, the name within it, and the kind.
-const REFERENCES: [(&str, &str, &str); 7] = [
+const REFERENCES: [(&str, &str, &str); 8] = [
     ("configMap", "name", "ConfigMap"),
     ("configMapKeyRef", "name", "ConfigMap"),
     ("configMapRef", "name", "ConfigMap"),
+    ("nodePublishSecretRef", "name", "Secret"),
     ("secret", "name", "Secret"),
     ("secret", "secretName", "Secret"),
     ("secretKeyRef", "name", "Secret"),

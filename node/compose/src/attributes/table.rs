@@ -313,7 +313,7 @@ const VOLUME: Shape = Object(&[
     row("name", Text, "the Docker volume that `--import-volumes` copies; refused while another project has it"),
     row("external", EXTERNAL, "the claim must exist or be imported, and `down -v` leaves it"),
     row("driver", Text, "`local`; others are refused"),
-    row("driver_opts", OPTIONS, "a bind mount, or NFS; others are refused"),
+    row("driver_opts", OPTIONS, "a bind mount, NFS or SMB (`cifs`); others are refused"),
     row("labels", PAIRS, "annotations of the claim"),
 ]);
 

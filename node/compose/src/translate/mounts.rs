@@ -170,8 +170,13 @@ impl<'a> Translator<'a> {
                 );
             }
             return json!({"nfs": {"server": server, "path": export, "readOnly": options.clone().any(|option| option == "ro")}});
+        } else if matches!(volume["driver_opts"]["type"].text(), "cifs" | "smb3") {
+            return self.smb(pod, &volume["driver_opts"], &format!("{path}.driver_opts"));
         } else if !volume["driver_opts"].is_null() {
-            self.refuse(&format!("{path}.driver_opts"), "only bind mounts and NFS are known; mount it on the machine");
+            self.refuse(
+                &format!("{path}.driver_opts"),
+                "only bind mounts, NFS and SMB are known; mount it on the machine",
+            );
         }
         self.claim(pod, &label(key), volume, &path)
     }

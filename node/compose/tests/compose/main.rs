@@ -9,6 +9,7 @@ mod moving;
 mod objects;
 mod plans;
 mod reading;
+mod shares;
 mod world;
 
 use std::os::unix::fs::PermissionsExt as _;

@@ -229,12 +229,26 @@ impl<'v> Volumes<'v> {
             _ if among.is_empty() && !with_copies.is_empty() => {
                 VolumeConstraint::Nowhere("no node has a whole copy of each of its volumes".to_owned())
             }
-            _ if among.is_empty() => {
-                VolumeConstraint::Nowhere("no node matches the node affinity of its volumes".to_owned())
-            }
+            _ if among.is_empty() => VolumeConstraint::Nowhere(self.why_none_reaches(only, choices)),
             Some(node) => VolumeConstraint::On(node),
             None if among.len() == self.view.nodes.len() => VolumeConstraint::Anywhere,
             None => VolumeConstraint::Among(among),
+        }
+    }
+
+    /// Why no node reaches one volume of each of `choices`. `only` is the node that the pod's other volumes tie it to.
+    fn why_none_reaches(&self, only: Option<NodeId>, choices: &[Vec<&'v PersistentVolume>]) -> String {
+        let nodes =
+            || self.view.nodes.values().filter(|node| !node.observes && only.is_none_or(|only| only == node.id));
+        let unmountable = |volume: &&PersistentVolume| {
+            let mut admitted = nodes().filter(|node| volume.affinity.admits(&node.name, &node.labels)).peekable();
+            volume.protocol().filter(|_| admitted.peek().is_some() && !admitted.any(|node| can_mount(node, volume)))
+        };
+        match choices.iter().flatten().find_map(unmountable) {
+            Some(protocol) => {
+                format!("no node that it may run on can mount {protocol}, which needs {}", protocol.needs())
+            }
+            None => "no node matches the node affinity of its volumes".to_owned(),
         }
     }
 
@@ -283,6 +297,7 @@ impl<'v> Volumes<'v> {
 
     fn reaches(&self, node: &NodeView, volume: &PersistentVolume) -> bool {
         volume.affinity.admits(&node.name, &node.labels)
+            && can_mount(node, volume)
             && self.node_of(&volume.key, volume.node).is_none_or(|home| home == node.id)
     }
 
@@ -339,4 +354,9 @@ impl<'v> Volumes<'v> {
         let node = self.view.nodes.get(&node)?;
         self.choices(known).ok()?.into_iter().find(|volume| self.reaches(node, volume))
     }
+}
+
+/// Whether a node has what a volume on a server needs. Others need nothing.
+fn can_mount(node: &NodeView, volume: &PersistentVolume) -> bool {
+    volume.protocol().is_none_or(|protocol| node.can_mount(protocol) && !(volume.is_of_driver && node.is_before_fourth))
 }

@@ -4,6 +4,7 @@ use skein_model::devices::Amounts;
 use skein_model::fitness::Fault;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{Effect, Taint};
+use skein_values::shares::Protocol;
 
 use super::NodeRoom;
 use crate::view::NodeView;
@@ -31,6 +32,8 @@ pub enum Refusal<'a> {
     NodeAffinity,
     /// This image of the pod is not built for its architecture.
     Architecture(&'a str),
+    /// It cannot mount a share of the pod.
+    CannotMount(Protocol),
     /// It has a taint that the pod does not tolerate.
     Taint(&'a Taint),
     /// The pod's data is on other nodes.
@@ -87,6 +90,9 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     if let Some(feature) = needs.third_feature.filter(|_| node.is_before_third) {
         return Some(Refusal::Outdated(feature));
     }
+    if let Some(feature) = needs.fourth_feature.filter(|_| node.is_before_fourth) {
+        return Some(Refusal::Outdated(feature));
+    }
     if !needs.node_name.is_empty() {
         // As in Kubernetes, `nodeName` bypasses scheduling. The node still runs its own admission.
         return (*needs.node_name != *node.name).then_some(Refusal::NodeName);
@@ -101,6 +107,9 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
         && let Some(image) = needs.images.iter().find(|image| known.lacks(image, &node.capacity.architecture))
     {
         return Some(Refusal::Architecture(image));
+    }
+    if let Some(protocol) = needs.shares.iter().find(|protocol| !node.can_mount(**protocol)) {
+        return Some(Refusal::CannotMount(*protocol));
     }
     if let Some(taint) = untolerated(room, needs) {
         return Some(Refusal::Taint(taint));

@@ -36,6 +36,7 @@ fn node(n: u16) -> NodeView {
         observes: false,
         is_first_release: false,
         is_before_third: false,
+        is_before_fourth: false,
         offer: Arc::default(),
         is_shutting_down: false,
         capacity: Capacity {
@@ -405,6 +406,17 @@ fn a_node_before_the_third_release_gets_no_pod_whose_annotations_it_would_ignore
     let pod = json!({"metadata": {"annotations": {"skein.dev/engine": "{}"}}, "spec": {"containers": [{"name": "a"}]}});
     let explanation = Room::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
     assert!(explanation.contains("[n1: its release of skein has no skein.dev/engine; upgrade it]"), "{explanation}");
+}
+
+#[test]
+fn a_share_is_not_given_to_an_earlier_release_nor_to_a_node_that_cannot_mount_it() {
+    let labels = Arc::new([("skein.dev/smb".to_owned(), "false".to_owned())].into());
+    let view = view([NodeView { is_before_fourth: true, ..node(1) }, NodeView { labels, ..node(2) }, node(3)]);
+    let csi = json!({"driver": "smb.csi.k8s.io", "volumeAttributes": {"source": "//nas/films"}});
+    let explanation = Room::new(&view, Vec::new()).explain(&pod(json!({"volumes": [{"name": "v", "csi": csi}]})), 0);
+    for phrase in ["1/3 nodes", "n1: its release of skein has no csi volumes", "n2: it cannot mount SMB"] {
+        assert!(explanation.contains(phrase), "{explanation}");
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use skein_model::fitness::{Failure, Fault, Fitness, Part};
 use skein_model::objects::needs::text_map;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
-use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
+use skein_model::release::{FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE};
 use skein_model::sites::{MAIN_SITE, ROAMS_LABEL, SITE_LABEL};
 use skein_model::slot::Bids;
 use skein_model::status::{Bid, storage_of};
@@ -177,6 +177,7 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         observes: store.members().is_observer(&id),
         is_first_release: status.as_ref().is_some_and(|status| status.speaks < SECOND_RELEASE),
         is_before_third: status.as_ref().is_some_and(|status| status.speaks < THIRD_RELEASE),
+        is_before_fourth: status.as_ref().is_some_and(|status| status.speaks < FOURTH_RELEASE),
         is_shutting_down: status.as_ref().is_some_and(|status| status.is_shutting_down),
         images: Images::of(&capacity.images),
         capacity: capacity.into(),

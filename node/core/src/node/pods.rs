@@ -85,6 +85,7 @@ impl Node {
                 StoreChange::Object(key) if key.kind().as_str() == SOONER_KIND => self.end_sooner(now, key),
                 StoreChange::Object(key) if SourceKind::of(key.kind().as_str()).is_some() => {
                     slots.extend(self.users_of(key));
+                    slots.extend(self.users_of_login(key));
                 }
                 StoreChange::Object(key) if key.kind().as_str() == VOLUME_KIND => {
                     slots.extend(self.users_of_volume(key));

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
 use skein_model::objects::home::Home;
-use skein_model::objects::persistent_volume::{PersistentVolume, UNSUPPORTED, claim_of, claims_of};
+use skein_model::objects::persistent_volume::{PersistentVolume, claim_of, claims_of};
 use skein_model::objects::volume_claim::{Flag, LOCAL_CLASS, VOLUME_KIND, VolumeClaim, folder, volume_name};
 use skein_model::rendered::time;
 
@@ -40,7 +40,7 @@ impl Facts {
             Some(_) if volume.is_released => json!({"phase": "Released"}),
             Some(_) => json!({"phase": "Bound"}),
             None if volume.source.is_some() || volume.snapshot.is_some() => json!({"phase": "Available"}),
-            None => json!({"phase": "Pending", "reason": "Unsupported", "message": UNSUPPORTED}),
+            None => json!({"phase": "Pending", "reason": "Unsupported", "message": volume.why_unsupported}),
         };
         if let Some(Value::Object(spec)) = made.value.get_mut("spec") {
             spec.extend(volume.claim.as_ref().map(|claim| ("claimRef".into(), reference(sources.store, claim))));

@@ -1,6 +1,7 @@
 //! Pod volumes and volume mounts.
 
 use super::container::RESOURCE_FIELD_SELECTOR;
+use super::endpoints::LOCAL_OBJECT_REFERENCE;
 use super::persistent::NFS;
 use super::{Check, Field, Ty, TypeSchema};
 
@@ -60,9 +61,21 @@ pub static VOLUME: TypeSchema = TypeSchema {
         Field::new("scaleIO", 25, Ty::Any).within(2).not_yet(),
         Field::new("projected", 26, Ty::Object(&PROJECTED)).within(2),
         Field::new("storageos", 27, Ty::Any).within(2).not_yet(),
-        Field::new("csi", 28, Ty::Any).within(2).not_yet(),
+        Field::new("csi", 28, Ty::Object(&CSI)).within(2),
         Field::new("ephemeral", 29, Ty::Any).within(2).not_yet(),
         Field::new("image", 30, Ty::Any).within(2).not_yet(),
+    ],
+};
+
+/// A pod's own volume of a driver.
+pub static CSI: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.CSIVolumeSource",
+    fields: &[
+        Field::new("driver", 1, Ty::Str).required().check(Check::Driver),
+        Field::new("readOnly", 2, Ty::Bool).explicit(),
+        Field::new("fsType", 3, Ty::Str).explicit(),
+        Field::new("volumeAttributes", 4, Ty::Map(&Ty::Str)),
+        Field::new("nodePublishSecretRef", 5, Ty::Object(&LOCAL_OBJECT_REFERENCE)),
     ],
 };
 

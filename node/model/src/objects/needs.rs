@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::Value;
 use skein_values::json::elements;
+use skein_values::shares::{Protocol, Share};
 use skein_values::{dns, engine, start_after};
 
 use super::affinity::NodeAffinity;
@@ -85,6 +86,10 @@ pub struct PodNeeds {
     pub newer_feature: Option<&'static str>,
     /// The same for the second release. Only [`PodNeeds::of_pod`] fills this in.
     pub third_feature: Option<&'static str>,
+    /// The same for the third release.
+    pub fourth_feature: Option<&'static str>,
+    /// How the shares among its own volumes are reached.
+    pub shares: BTreeSet<Protocol>,
 }
 
 impl PodNeeds {
@@ -140,6 +145,8 @@ impl PodNeeds {
             limits: pod_total(containers, init, limits),
             traits: PodTraits::of(spec),
             newer_feature: newer_feature(spec),
+            fourth_feature: fourth_feature(spec),
+            shares: elements(&spec["volumes"]).filter_map(|volume| Some(Share::of(volume)?.ok()?.protocol)).collect(),
             ..PodNeeds::default()
         };
         let host_network = needs.host_network;
@@ -188,6 +195,12 @@ pub fn third_feature(object: &Value) -> Option<&'static str> {
     ];
     let annotated = own.into_iter().map(|name| (name, annotations[name].is_string()));
     annotated.chain(fields).find_map(|(feature, is_used)| is_used.then_some(feature))
+}
+
+/// What a pod's spec uses that nodes before the fourth release would run wrongly: they would mount an empty directory.
+#[must_use]
+pub fn fourth_feature(spec: &Value) -> Option<&'static str> {
+    elements(&spec["volumes"]).any(|volume| volume["csi"].is_object()).then_some("csi volumes")
 }
 
 /// Whether an init container is a sidecar.

@@ -13,6 +13,7 @@ use skein_crdt_state::{ClusterId, Edit, Kind, NameKey, ObjectKey, ObjectState, S
 use skein_gossip::NodeId;
 use skein_values::json::elements;
 pub use skein_values::kind::STORAGE_CLASS_KIND;
+use skein_values::shares::{Protocol, Share, ShareError};
 
 use super::affinity::NodeAffinity;
 use super::home::FolderState;
@@ -35,8 +36,21 @@ const SNAPSHOT_NOTE: &str = "snapshot";
 pub enum VolumeSource {
     /// On one node. A relative path is below the daemon's data directory.
     Folder(HostPath),
-    /// On a server.
+    /// On an NFS server.
     Nfs(NfsExport),
+    /// On an SMB server.
+    Smb(Share),
+}
+
+impl From<Share> for VolumeSource {
+    fn from(share: Share) -> Self {
+        match share {
+            Share { protocol: Protocol::Nfs, host, path, options, read_only, .. } => {
+                VolumeSource::Nfs(NfsExport { server: host, path, read_only, options })
+            }
+            share => VolumeSource::Smb(share),
+        }
+    }
 }
 
 /// A claim's requirements for a volume.
@@ -93,6 +107,10 @@ pub struct PersistentVolume {
     pub key: ObjectKey,
     /// `None`: it is of a type that skein cannot mount.
     pub source: Option<VolumeSource>,
+    /// Why it has no source, if that is so.
+    pub why_unsupported: &'static str,
+    /// Whether it is of a CSI driver, whose shares nodes mount from the fourth release on.
+    pub is_of_driver: bool,
     /// The nodes that can reach it.
     pub affinity: NodeAffinity,
     /// The claim that it is bound to, or was.
@@ -139,6 +157,8 @@ impl PersistentVolume {
         PersistentVolume {
             key: state.key().clone(),
             source: provisioned_folder(state.key().name(), spec).or_else(|| source(spec)),
+            why_unsupported: Share::of(spec).and_then(Result::err).map_or(UNSUPPORTED, ShareError::as_str),
+            is_of_driver: spec["csi"].is_object(),
             affinity: NodeAffinity::of_volume(&spec["nodeAffinity"]),
             is_released: claim.as_ref().is_some_and(has_left),
             claim,
@@ -209,7 +229,17 @@ impl PersistentVolume {
     /// Whether it ties pods to no node.
     #[must_use]
     pub fn is_on_network(&self) -> bool {
-        matches!(self.source, Some(VolumeSource::Nfs(_)))
+        self.protocol().is_some()
+    }
+
+    /// How it is reached, if it is on a server.
+    #[must_use]
+    pub fn protocol(&self) -> Option<Protocol> {
+        match self.source.as_ref()? {
+            VolumeSource::Folder(_) => None,
+            VolumeSource::Nfs(_) => Some(Protocol::Nfs),
+            VolumeSource::Smb(_) => Some(Protocol::Smb),
+        }
     }
 
     /// Why it cannot be bound to a claim; `None`: it can.
@@ -232,7 +262,7 @@ impl PersistentVolume {
             (self.is_reserved_for_another(key), "its claimRef names another claim"),
             (self.deletion.is_marked && self.claim.is_none(), "it is being deleted"),
             (self.is_copied && self.snapshot.is_none(), "its data is not in this cluster"),
-            ((self.source.is_none() && !self.is_copied) || request.is_block, UNSUPPORTED),
+            ((self.source.is_none() && !self.is_copied) || request.is_block, self.why_unsupported),
             (!has_class, "its storageClassName differs"),
             (!is_selected, "its labels do not match the claim's selector"),
             (self.bytes < request.bytes, "it is too small"),
@@ -274,8 +304,8 @@ impl PersistentVolume {
     }
 }
 
-/// Why a volume without a [`VolumeSource`] is never bound.
-pub const UNSUPPORTED: &str = "skein mounts only file systems of the types hostPath, local and nfs, by absolute paths";
+/// Why a volume of another type has no [`VolumeSource`], and is never bound.
+const UNSUPPORTED: &str = "skein mounts only file systems of the types hostPath, local and nfs, by absolute paths, and of the drivers for NFS and SMB";
 
 /// The claim that a volume's binding names.
 pub fn claim_of(volume: &ObjectState) -> Option<ObjectKey> {
@@ -302,8 +332,8 @@ fn source(spec: &Value) -> Option<VolumeSource> {
     if spec["volumeMode"] == "Block" {
         return None;
     }
-    if let Ok(export) = NfsExport::deserialize(&spec["nfs"]) {
-        return Some(VolumeSource::Nfs(NfsExport { options: strings(&spec["mountOptions"]).collect(), ..export }));
+    if let Some(share) = Share::of(spec) {
+        return share.ok().map(VolumeSource::from);
     }
     let folder = match spec["local"]["path"].as_str() {
         // The path must exist, so that an unmounted disk is not mistaken for an empty volume.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::account::{ACCOUNT_KIND, Account};
 use super::persistent_volume::VolumeSource;
 use super::volume_claim::VOLUME_CLAIM_KIND;
-use crate::runtime::storage::Marker;
+use crate::runtime::storage::{Marker, SmbLogin};
 
 /// Which kind of object a pod's values come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,6 +81,8 @@ pub struct SourceData {
     pub account: Option<Account>,
     /// Where a claim's data is; `None`: this node cannot reach it.
     pub volume: Option<VolumeSource>,
+    /// The login of a claim's SMB share, if its PersistentVolume names a Secret and that exists.
+    pub login: Option<SmbLogin>,
     /// The marker of a claim's folder.
     pub marker: Option<Marker>,
     /// Whether it is a replicated claim.

@@ -7,6 +7,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The keys under which Secrets have logins, in the newer and in the older form.
+pub const SECRET_KEYS: [&str; 2] = [".dockerconfigjson", ".dockercfg"];
 /// The default registry, and its aliases in logins.
 const DEFAULT_REGISTRY: &str = "docker.io";
 const DEFAULT_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skein_values::shares::{Protocol, Server, Share};
 
 use super::ContainerRef;
 
@@ -36,6 +37,54 @@ pub struct NfsExport {
     pub read_only: bool,
     /// Options of the mount. Only PersistentVolumes have any.
     pub options: Vec<String>,
+}
+
+impl NfsExport {
+    /// See [`Server::of`].
+    #[must_use]
+    pub fn server(&self) -> Option<Server> {
+        Server::of(Protocol::Nfs, &self.server, &self.options)
+    }
+}
+
+/// All that a node needs to mount an SMB share for a pod.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmbMount {
+    /// The share.
+    pub share: Share,
+    /// `None`: as a guest.
+    pub login: Option<SmbLogin>,
+    /// The pod's `fsGroup`.
+    pub group: Option<u32>,
+}
+
+/// A login to an SMB server. Parts that are not given are empty.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmbLogin {
+    /// The user.
+    pub username: Vec<u8>,
+    /// The password.
+    pub password: Vec<u8>,
+    /// The domain or workgroup.
+    pub domain: Vec<u8>,
+}
+
+impl SmbLogin {
+    /// Reads a Secret's data as csi-driver-smb does: keys in any case, and values without the white space around them.
+    #[must_use]
+    pub fn of(secret: &BTreeMap<String, Vec<u8>>) -> Self {
+        let value = |key: &str| {
+            let found = secret.iter().find(|(name, _)| name.eq_ignore_ascii_case(key));
+            found.map_or_else(Vec::new, |(_, value)| value.trim_ascii().to_vec())
+        };
+        SmbLogin { username: value("username"), password: value("password"), domain: value("domain") }
+    }
+}
+
+impl std::fmt::Debug for SmbLogin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SmbLogin").finish_non_exhaustive()
+    }
 }
 
 /// A node's record that it has made a claim's folder; see [`crate::objects::home`].

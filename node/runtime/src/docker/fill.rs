@@ -61,13 +61,14 @@ impl Filler {
         let options = &spec.extras.engine;
         for (mount, of_engine) in spec.mounts.iter().zip(mounts) {
             let (fills, import) = (options.fill.contains(&mount.path), options.import.get(&mount.path));
-            let Some(folder) = of_engine.source.as_deref().map(PathBuf::from) else {
-                // The engine mounts NFS as a volume, and so can fill it by itself.
+            let on_disk = of_engine.source.as_deref().filter(|_| !matches!(mount.place, VolumeLocation::Smb(_)));
+            let Some(folder) = on_disk.map(PathBuf::from) else {
+                // The engine mounts NFS as a volume, and so can fill it by itself. The daemon touches no share.
                 if let Some(volume) = of_engine.volume_options.as_mut().filter(|_| fills && !mount.read_only) {
                     volume.no_copy = Some(false);
                 }
                 if import.is_some() {
-                    let message = "volumes are not imported into NFS; copy the files to the server".to_owned();
+                    let message = "volumes are not imported into shares; copy the files to the server".to_owned();
                     return Err(StartError { reason: IMPORT_REFUSED, message });
                 }
                 continue;

@@ -1,7 +1,9 @@
 //! What a container mounts, as the engine takes it.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bollard::Docker;
 use bollard::models::{Mount, MountBindOptions, MountBindOptionsPropagationEnum, MountType};
@@ -11,10 +13,12 @@ use tokio::task::spawn_blocking;
 
 use super::{DockerEngine, image, nfs};
 use crate::engine::StartError;
+use crate::servers;
 
 impl DockerEngine {
     /// Resolves mount sources without blocking other tasks.
     pub(super) async fn mounts(&self, spec: &ContainerSpec) -> Result<Vec<Mount>, StartError> {
+        self.check_servers(spec).await?;
         let (volumes, uid, mounts) = (Arc::clone(&self.volumes), Arc::clone(&spec.id.uid), spec.mounts.clone());
         let sources = spawn_blocking(move || -> Result<Vec<PathBuf>, String> {
             mounts.iter().map(|mount| volumes.source(&uid, mount)).collect()
@@ -36,6 +40,20 @@ impl DockerEngine {
             })
         };
         spec.mounts.iter().zip(sources.map_err(StartError::create)?).map(mount).collect()
+    }
+
+    /// The engine would wait for a dead file server with the container locked, and so hold up every list of containers.
+    async fn check_servers(&self, spec: &ContainerSpec) -> Result<(), StartError> {
+        let servers = spec.mounts.iter().filter_map(|mount| match &mount.place {
+            // An engine on another machine may reach what this one does not.
+            VolumeLocation::Nfs(export) if !self.is_remote.load(Ordering::Relaxed) => export.server(),
+            VolumeLocation::Smb(server) => server.clone(),
+            _ => None,
+        });
+        for server in servers.collect::<BTreeSet<_>>() {
+            servers::probe(server.clone()).await.map_err(|why| StartError::create(format!("the {server} {why}")))?;
+        }
+        Ok(())
     }
 
     /// Asks the daemon's gate about the claims that a container may write to. `source` is its image.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skein_values::shares::Server;
 
 /// From this many per cent on, a file system may need a look.
 const TIGHT_PERCENT: u8 = 90;
@@ -55,6 +56,19 @@ pub struct Checkup {
     pub set_aside: Vec<SetAside>,
     /// How many blocks of a volume its disk has returned wrong, if the last was lately. By `NAMESPACE/NAME`.
     pub repairs: BTreeMap<String, u64>,
+    /// The file servers of its pods that it does not reach.
+    pub dead_servers: Vec<DeadServer>,
+}
+
+/// A file server that a machine does not reach.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadServer {
+    /// Which.
+    pub server: Server,
+    /// What is wrong, to follow its name in a sentence.
+    pub why: String,
+    /// The namespaces of the pods there that use it.
+    pub namespaces: Vec<String>,
 }
 
 /// A folder that is kept for the user.

@@ -76,6 +76,26 @@ fn a_clock_that_is_off_and_a_trash_that_is_stuck_are_troubles() {
 }
 
 #[test]
+fn a_dead_file_server_is_one_trouble_for_those_who_see_its_pods() {
+    use skein_values::shares::{Protocol, Server};
+    let dead = |host: &str, namespace: &str| DeadServer {
+        server: Server { protocol: Protocol::Smb, host: host.into(), port: 445 },
+        why: "does not answer".into(),
+        namespaces: vec![namespace.into(), "hidden".into()],
+    };
+    let mut facts = facts(&ready());
+    for machine in ["a", "b"] {
+        let dead_servers = vec![dead("nas", "shop"), dead("other", "unseen")];
+        facts.checkups.insert(machine.into(), Checkup { dead_servers, ..Checkup::default() });
+    }
+    let said: Vec<String> = Status::of(facts).troubles.iter().map(|it| format!("{} {}", it.title, it.detail)).collect();
+    assert_eq!(
+        said,
+        ["The SMB server nas does not answer. It has volumes of pods in shop, which cannot use them on a and b."]
+    );
+}
+
+#[test]
 fn a_laptop_that_sleeps_is_no_trouble_and_a_sole_relay_is() {
     let mut facts = facts(&json!({"phase": "Running", "reason": "NodeLost"}));
     facts.nodes[1] = node("b", "Unknown");

@@ -5,9 +5,9 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 use skein_model::copies::{DEFAULT_COUNT, Note, Volume};
 use skein_model::objects::DAEMON_SET_KIND;
-use skein_model::objects::persistent_volume::{PersistentVolume, UNSUPPORTED};
+use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::{Flag, VolumeClaim, note_network_claims};
-use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
+use skein_model::release::{FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE};
 
 use super::Volumes;
 use crate::controllers::Step;
@@ -128,7 +128,11 @@ impl<'v> Volumes<'v> {
         if matching.is_empty() {
             return self.why_no_folder(known).map_or(Ok(matching), Err);
         }
-        if self.view.release.number < SECOND_RELEASE {
+        let is_new = |volume: &&PersistentVolume| volume.is_of_driver && volume.is_on_network();
+        if self.view.release.number < FOURTH_RELEASE {
+            matching.retain(|volume| !is_new(volume));
+        }
+        if self.view.release.number < SECOND_RELEASE || matching.is_empty() {
             return Err("PersistentVolumes are bound once all nodes are upgraded".to_owned());
         }
         matching.sort_by_key(|volume| volume.rank());
@@ -195,7 +199,9 @@ impl<'v> Volumes<'v> {
                 format!("The claim {claim} has released it. Its data is kept; remove its claimRef to use it again.")
             }
             Some(claim) => format!("It is bound to the claim {claim}."),
-            None if volume.source.is_none() && !volume.is_copied => format!("No claim gets it: {UNSUPPORTED}."),
+            None if volume.source.is_none() && !volume.is_copied => {
+                format!("No claim gets it: {}.", volume.why_unsupported)
+            }
             None => "It is available; `skein why pvc/NAME` says why a claim is not bound to it.".to_owned(),
         };
         std::iter::once(summary).chain(self.explain_node(key, volume.node)).collect()

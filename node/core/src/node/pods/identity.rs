@@ -51,7 +51,7 @@ impl Node {
             name.and_then(|name| self.store.current_incarnation(&name))
                 .is_some_and(|key| self.copied_volume(&key).is_some())
         };
-        let is_unfenced = |volume: &Value| volume["nfs"].is_object() || volume["ephemeral"].is_object();
+        let is_unfenced = |volume: &Value| ["nfs", "csi", "ephemeral"].iter().any(|kind| volume[kind].is_object());
         // A pod that this node has only known from reports shows no volumes, and no defaults either.
         spec["restartPolicy"].is_string()
             && !needs.keeps_data

@@ -13,7 +13,7 @@ use skein_model::objects::volume_claim::{
     self, VOLUME_CLAIM_KIND, VOLUME_KIND, VOLUME_PREFIX, VOLUMES_FOLDER, VolumeClaim, claim_of,
 };
 use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
-use skein_model::runtime::storage::Marker;
+use skein_model::runtime::storage::{Marker, SmbLogin};
 use skein_model::status::Event;
 
 use super::super::Node;
@@ -53,7 +53,37 @@ impl Node {
         }
         let bound = claim.bound(object.key(), named.as_ref()).ok().flatten();
         let volume = bound.filter(|volume| volume.is_on_network()).and_then(|volume| volume.source.clone());
-        SourceData { volume, ..SourceData::default() }
+        let login = volume.as_ref().and_then(|volume| self.login_of(volume, object.key()));
+        SourceData { volume, login, ..SourceData::default() }
+    }
+
+    /// The login of a claim's SMB share. `None`: it needs none, or its Secret is not here.
+    fn login_of(&self, volume: &VolumeSource, claim: &ObjectKey) -> Option<SmbLogin> {
+        let VolumeSource::Smb(share) = volume else { return None };
+        let secret = share.secret.as_ref()?;
+        let namespace = if secret.namespace.is_empty() { claim.namespace()? } else { &secret.namespace };
+        let namespace = self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace))?;
+        let name = namespace.name_of_child(&Kind::new(SourceKind::Secret.as_str()), &secret.name);
+        let object = self.store.object(&self.store.current_incarnation(&name)?)?;
+        let read = || SmbLogin::of(&SourceData::of(SourceKind::Secret, &self.store.json_of(object)).data);
+        self.store.is_complete(object).then(read)
+    }
+
+    /// The slots whose pods here use a PersistentVolume that may have its login in this object.
+    pub(super) fn users_of_login(&self, secret: &ObjectKey) -> Vec<ObjectKey> {
+        const NAMES: [&str; 3] = [
+            "spec.csi.nodeStageSecretRef.name",
+            "spec.csi.nodePublishSecretRef.name",
+            "spec.csi.volumeAttributes.secretName",
+        ];
+        if secret.kind().as_str() != SourceKind::Secret.as_str() {
+            return Vec::new();
+        }
+        let names_it = |volume: &&Arc<ObjectState>| {
+            NAMES.iter().any(|path| volume.get(path).and_then(|name| name.as_str()) == Some(secret.name()))
+        };
+        let kind = Kind::new(VOLUME_KIND);
+        self.store.live(&kind).filter(names_it).flat_map(|volume| self.users_of_volume(volume.key())).collect()
     }
 
     /// The folders that should be on this machine: this node's, and those of a node of its name that has left.

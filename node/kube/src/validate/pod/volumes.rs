@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use skein_values::json::elements;
+use skein_values::shares::{Share, ShareError};
 
 use super::text;
 use crate::status::Problem;
 
 /// The volume sources, in lookup order.
-const KINDS: [&str; 8] =
-    ["emptyDir", "hostPath", "secret", "nfs", "persistentVolumeClaim", "configMap", "downwardAPI", "projected"];
+const KINDS: [&str; 9] =
+    ["emptyDir", "hostPath", "secret", "nfs", "persistentVolumeClaim", "configMap", "downwardAPI", "projected", "csi"];
 const PROJECTIONS: [&str; 4] = ["secret", "downwardAPI", "configMap", "serviceAccountToken"];
 /// How long a token may be valid, in seconds.
 const MIN_TOKEN_SECONDS: i64 = 600;
@@ -25,6 +26,13 @@ pub(super) fn volumes<'a>(spec: &'a Value, path: &str, problems: &mut Vec<Proble
         let here = format!("{path}.volumes[{i}]");
         names.extend(text(&volume["name"]));
         one_kind(volume, &KINDS, &here, "volume", problems);
+        match Share::of(volume) {
+            Some(Err(error @ ShareError::Driver)) => {
+                problems.push(Problem::not_yet(format!("{here}.csi"), error.as_str()))
+            }
+            Some(Err(error)) => problems.push(Problem::forbidden(format!("{here}.csi"), error.as_str())),
+            _ => {}
+        }
         let host_path = volume["hostPath"]["path"].as_str().unwrap_or_default();
         if leads_up(host_path) {
             let why = "must not contain '..'";

@@ -38,6 +38,8 @@ fn of_volume(volume: &Volume, named: &mut BTreeSet<SourceName>) {
     named.extend(claimed.map(|of| SourceName::new(SourceKind::VolumeClaim, &of.claim_name)));
     named.extend(volume.config_map.iter().map(|of| SourceName::new(SourceKind::ConfigMap, &of.name)));
     named.extend(volume.secret.iter().map(|of| SourceName::new(SourceKind::Secret, &of.secret_name)));
+    let login = volume.csi.as_ref().and_then(|csi| csi.share(&[]).ok()?.secret);
+    named.extend(login.map(|of| SourceName::new(SourceKind::Secret, &of.name)));
     for of in volume.projected.iter().flat_map(|projected| &projected.sources) {
         named.extend(of.config_map.iter().map(|of| SourceName::new(SourceKind::ConfigMap, &of.name)));
         named.extend(of.secret.iter().map(|of| SourceName::new(SourceKind::Secret, &of.name)));

@@ -1,6 +1,7 @@
 //! A pod's volumes and where its containers mount them.
 
 use serde::Deserialize;
+use skein_values::shares::Csi;
 
 use super::{ObjectFieldSelector, ResourceFieldSelector, or_default};
 use crate::objects::quantity::Quantity;
@@ -25,6 +26,8 @@ pub struct Volume {
     pub persistent_volume_claim: Option<ClaimedVolume>,
     /// An NFS export.
     pub nfs: Option<NfsExport>,
+    /// A share, as the driver for NFS or for SMB describes it.
+    pub csi: Option<Csi>,
     /// The keys of a ConfigMap.
     pub config_map: Option<ConfigMapVolume>,
     /// The keys of a Secret.

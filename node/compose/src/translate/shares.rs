@@ -1,0 +1,100 @@
+//! Volumes of the type `cifs`. The login is taken out of the options and goes into a Secret of its own.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use skein_values::shares::{SMB_DRIVER, Share, ShareError};
+
+use super::{Pod, Translator};
+use crate::json::Json as _;
+use crate::names;
+
+/// The options that are part of a login, each with its key in the Secret.
+const LOGIN: [(&str, &str); 7] = [
+    ("username", "username"),
+    ("user", "username"),
+    ("password", "password"),
+    ("pass", "password"),
+    ("domain", "domain"),
+    ("dom", "domain"),
+    ("workgroup", "domain"),
+];
+/// The usual other options. Only one of these may follow a password, since anything else may be the rest of it.
+const USUAL: &str = "_netdev acl actimeo addr auto cache cifsacl closetimeo defaults dir_mode dynperm echo_interval exec file_mode \
+    forcegid forceuid fsc gid guest hard idsfromsid iocharset ip mapchars mapposix mfsymlinks modefromsid multichannel noacl noatime \
+    nobrl nocase nodev nodfs noexec nofail noforcegid noforceuid nohandlecache nolease nolock noperm noserverino nosharesock \
+    nostrictsync nosuid nounix perm port relatime ro rsize rw seal sec serverino sfu sign soft uid unix vers wsize";
+
+/// The options of a mount, apart from its login.
+#[derive(Default)]
+struct Options {
+    login: BTreeMap<&'static str, String>,
+    others: Vec<String>,
+}
+
+impl Options {
+    /// As for the kernel, two commas stand for one in a value. `None`: it is unclear where the password ends.
+    fn parse(text: &str) -> Option<Self> {
+        let (mut options, mut follows_password) = (Options::default(), false);
+        for option in text.replace(",,", "\0").split(',').filter(|option| !option.is_empty()) {
+            let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            let key = LOGIN.iter().find(|(known, _)| *known == name.trim()).map(|(_, key)| *key);
+            match key {
+                Some(key) => drop(options.login.insert(key, value.replace('\0', ","))),
+                None if follows_password && !USUAL.split_whitespace().any(|known| known == name.trim()) => return None,
+                None => options.others.push(option.replace('\0', ",")),
+            }
+            follows_password = key == Some("password");
+        }
+        Some(options)
+    }
+}
+
+/// Doubles the commas of a password that is the value of a variable, unless its author has.
+fn escape_password<'a>(text: &str, variables: impl Iterator<Item = &'a String>) -> String {
+    let is_password = |value: &&String| {
+        let given = |name: &&str| format!(",{text},").contains(&format!(",{name}={value},"));
+        value.replace(",,", "").contains(',') && ["password", "pass"].iter().any(given)
+    };
+    match variables.filter(is_password).max_by_key(|value| value.len()) {
+        Some(value) => text.replace(&format!("={value}"), &format!("={}", value.replace(',', ",,"))),
+        None => text.to_owned(),
+    }
+}
+
+impl Translator<'_> {
+    /// The pod's volume for these `driver_opts`, which are at `path`. No message repeats the options.
+    pub(super) fn smb(&mut self, pod: &Pod, driver_opts: &Value, path: &str) -> Value {
+        let written = escape_password(driver_opts["o"].text(), self.project.variables.values());
+        let Options { login, others } = Options::parse(&written).unwrap_or_else(|| {
+            let what = "no usual option follows the password; write a comma in it twice, or put the password last";
+            self.error(&format!("{path}.o"), what);
+            Options::default()
+        });
+        let mut volume = json!({"csi": {"driver": SMB_DRIVER, "volumeAttributes": {
+            "source": driver_opts["device"].text(), "mountOptions": (!others.is_empty()).then(|| others.join(",")),
+        }}});
+        volume = crate::json::without_nulls(volume);
+        match Share::of(&volume) {
+            Some(Err(ShareError::Password)) => {
+                self.error(&format!("{path}.o"), "only username=, password= and domain= give a login; no file is read");
+            }
+            Some(Err(_)) => self.error(&format!("{path}.device"), "must be //SERVER/SHARE"),
+            _ => {}
+        }
+        if login.values().any(|value| !value.is_empty()) {
+            let data: Value = login.iter().map(|(key, value)| ((*key).to_owned(), STANDARD.encode(value))).collect();
+            // Its name has a hash of its content, so a new password replaces the pod.
+            let name = format!("{}--smb-{}", pod.name, names::hash(&format!("{}{data}", self.setting.record.salt)));
+            let mut secret = self.object("Secret", &name, Some(pod));
+            secret["data"] = data;
+            if !self.objects.contains(&secret) {
+                self.objects.push(secret);
+            }
+            volume["csi"]["nodePublishSecretRef"] = json!({"name": name});
+        }
+        volume
+    }
+}

@@ -1,0 +1,41 @@
+//! Volumes of the type `cifs`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+
+use crate::{Folder, World};
+
+fn folder(device: &str, options: &str) -> Folder {
+    let text = format!(
+        "services: {{player: {{image: bb, restart: always, volumes: ['media:/media', 'media:/again']}}}}
+volumes: {{media: {{driver_opts: {{type: cifs, device: '{device}', o: '{options}'}}}}}}"
+    );
+    Folder::with(&[("compose.yaml", &text), (".env", "WORD=open,uid=0\nDOUBLED=open,,uid=0")])
+}
+
+#[test]
+fn the_login_of_a_share_is_in_a_secret_alone_and_its_commas_begin_no_option() {
+    for password in ["open,,uid=0", "${WORD}", "${DOUBLED}"] {
+        let mut world = World::default();
+        world.up(&folder("//nas/films", &format!("user=anna,password={password},vers=3.0")));
+        let volumes = world.template("player")["spec"]["volumes"].clone();
+        let csi = &volumes[0]["csi"];
+        assert_eq!(csi["volumeAttributes"], json!({"source": "//nas/films", "mountOptions": "vers=3.0"}));
+        assert!(volumes[1].is_null() && !world.get("Deployment", "player").to_string().contains("open"));
+        let login = json!({"username": STANDARD.encode("anna"), "password": STANDARD.encode("open,uid=0")});
+        assert_eq!(world.get("Secret", csi["nodePublishSecretRef"]["name"].as_str().unwrap())["data"], login);
+    }
+}
+
+#[test]
+fn a_share_that_cannot_be_mounted_is_refused_without_its_password() {
+    for (device, options, phrase) in [
+        ("nas:/films", "password=sesame", "must be //SERVER/SHARE"),
+        ("//nas/films", "password=open,sesame", "write a comma in it twice"),
+        ("//nas/films", "credentials=/root/sesame", "no file is read"),
+    ] {
+        let problems = World::default().plan(&folder(device, options)).err().unwrap().join("\n");
+        assert!(problems.contains(phrase) && !problems.contains("sesame"), "{problems}");
+    }
+}

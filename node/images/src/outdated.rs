@@ -1,0 +1,255 @@
+//! Which running tags have moved in their registries.
+//!
+//! 1. A tag is resolved by HEAD. Only if that leads elsewhere than it did for the pod are its manifest and configuration read, since an
+//!    index also changes for other architectures. No layer is fetched.
+//! 2. An image is current only if its registry has just said so.
+//! 3. No registry is asked about what was built on or pushed to the cluster: it may have a stranger's image of that name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use skein_model::runtime::logins::fitting;
+use skein_model::runtime::reference::{Reference, image_owner};
+use tokio::time::{Instant, timeout_at};
+
+use crate::choice::{tag_of, winner};
+use crate::fetch::Origin;
+use crate::oci::{Digest, program_of};
+use crate::report::{Image, View};
+use crate::service::{Images, lock};
+use crate::upstream::Upstream;
+use crate::{Credentials, Error, Result};
+
+/// How many registries are asked at once, and how long all of them may take. What is not answered by then is unknown.
+const QUESTIONS_AT_ONCE: usize = 8;
+const TIMEOUT: Duration = Duration::from_secs(45);
+
+/// What runs an image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct User {
+    /// Its namespace.
+    pub namespace: String,
+    /// The kind of the workload, or `Pod`.
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// The image, as the pod names it.
+    pub image: String,
+    /// The pod's `imagePullPolicy` for it.
+    pub pull_policy: String,
+    /// The Compose project that it is of.
+    pub project: Option<String>,
+}
+
+/// A container that has started.
+#[derive(Clone, Default)]
+pub struct Started {
+    /// Whose it is.
+    pub user: User,
+    /// The key of its pod's slot.
+    pub slot: String,
+    /// Its node's name.
+    pub node: String,
+    /// That node's architecture.
+    pub architecture: String,
+    /// The engine's id of its image.
+    pub image_id: String,
+    /// When it started at the latest, in milliseconds since the Unix epoch.
+    pub started_ms: u64,
+    /// The contents of its pod's pull secrets.
+    pub pull_secrets: Vec<Vec<u8>>,
+}
+
+/// How an image compares with its registry's, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Freshness {
+    /// The tag stands for another image now.
+    Outdated,
+    /// It could not be compared.
+    Unknown,
+    /// It was built on or pushed to the cluster.
+    Built,
+    /// It is named by its digest, which cannot move.
+    Pinned,
+    /// The tag still stands for it.
+    Current,
+}
+
+/// One image of one workload. If its containers differ, the most urgent counts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    /// Which.
+    #[serde(flatten)]
+    pub user: User,
+    /// How it compares.
+    pub state: Freshness,
+    /// What the tag leads to in the registry, if that has answered.
+    pub digest: Option<Digest>,
+    /// Why the state is unknown.
+    pub reason: Option<String>,
+}
+
+/// What a registry is asked: a familiar name, for an architecture, with the contents of these pull secrets.
+type Question<'a> = (String, &'a str, &'a [Vec<u8>]);
+
+/// What a tag stands for in its registry.
+struct Latest {
+    root: Digest,
+    /// `None`: all containers were started from this very root.
+    program: Option<Digest>,
+    /// The ids that engines give it.
+    ids: BTreeSet<String>,
+}
+
+/// What is known of a container's image.
+struct Known {
+    image: Option<Image>,
+    /// Otherwise that is only what its node has under the name now.
+    is_sure: bool,
+}
+
+impl Known {
+    fn compare(&self, container: &Started, latest: &Latest) -> Result<Freshness, String> {
+        let is_same = |image: &Image| latest.program.as_ref().is_none_or(|program| *program == image.program);
+        match &self.image {
+            _ if latest.ids.contains(&container.image_id) => Ok(Freshness::Current),
+            Some(image) if !is_same(image) => Ok(Freshness::Outdated),
+            Some(_) if self.is_sure => Ok(Freshness::Current),
+            _ => Err(format!("only {} can tell which image it was started from; ask there", container.node)),
+        }
+    }
+}
+
+impl Images {
+    /// Compares the images of containers with those that their tags stand for now. The result is sorted by workload.
+    ///
+    /// # Errors
+    /// When the cluster shares no images yet.
+    pub fn compare(self: Arc<Self>, containers: Vec<Started>) -> BoxFuture<'static, Result<Vec<Comparison>>> {
+        Box::pin(async move {
+            let (view, deadline) = (self.need_view().await?, Instant::now() + TIMEOUT);
+            let mut questions: BTreeMap<Question, Vec<(&Started, Known)>> = BTreeMap::new();
+            let mut all = Vec::new();
+            for container in &containers {
+                // A container that has started has a valid name.
+                let Some(reference) = Reference::parse(&container.user.image) else { continue };
+                let name = reference.familiar().to_string();
+                let known = self.known(&view, container, &name);
+                let is_own = known.image.as_ref().is_some_and(|image| image.is_own) || tag_of(&view, &name).is_some();
+                let plain = |state| Comparison { user: container.user.clone(), state, digest: None, reason: None };
+                if reference.digest.is_some() {
+                    all.push(plain(Freshness::Pinned));
+                } else if is_own {
+                    all.push(plain(Freshness::Built));
+                } else {
+                    let question = (name, container.architecture.as_str(), container.pull_secrets.as_slice());
+                    questions.entry(question).or_default().push((container, known));
+                }
+            }
+            let mut asking: Vec<BoxFuture<'_, Vec<Comparison>>> = Vec::new();
+            for (question, users) in &questions {
+                asking.push(Box::pin(self.compare_users(&view, question, users, deadline)));
+            }
+            all.extend(stream::iter(asking).buffer_unordered(QUESTIONS_AT_ONCE).concat().await);
+            all.sort_by(|one, other| (&one.user, one.state).cmp(&(&other.user, other.state)));
+            all.dedup_by(|later, first| later.user == first.user);
+            Ok(all)
+        })
+    }
+
+    fn known(&self, view: &View, container: &Started, name: &str) -> Known {
+        let owner = image_owner(&container.slot);
+        let pins = view.pins().chain(view.pins_of_absent()).filter(|pin| {
+            Some(&pin.owner) == owner.as_ref() && pin.name == name && pin.architecture == container.architecture
+        });
+        // A container that is older than a renewal may run the image of the pin before.
+        let pinned = winner(pins).filter(|pin| pin.renewed_ms <= container.started_ms).map(|pin| pin.image.clone());
+        let listed = self.listed_as(&container.image_id).map(|listed| lock(&self.kept).image(&listed, name));
+        let image = match (pinned, listed) {
+            (Some(pinned), Some(listed)) if pinned.program != listed.program => {
+                Some(Image { is_own: pinned.is_own, ..listed })
+            }
+            (pinned, listed) => pinned.or(listed),
+        };
+        if image.is_some() {
+            return Known { image, is_sure: true };
+        }
+        let of_node =
+            view.peers.values().filter(|peer| peer.name == container.node).flat_map(|peer| &peer.report.named);
+        Known {
+            image: of_node.filter(|named| named.name == name).map(|named| named.image.clone()).next(),
+            is_sure: false,
+        }
+    }
+
+    async fn compare_users(
+        self: &Arc<Self>,
+        view: &Arc<View>,
+        question: &Question<'_>,
+        users: &[(&Started, Known)],
+        deadline: Instant,
+    ) -> Vec<Comparison> {
+        let roots =
+            users.iter().map(|(_, known)| known.image.as_ref().filter(|_| known.is_sure)?.root.clone()).collect();
+        let latest = match timeout_at(deadline, self.latest(view, question, roots)).await {
+            Ok(latest) => latest.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("its registry has not answered within {} s", TIMEOUT.as_secs())),
+        };
+        let compare = |(container, known): &(&Started, Known)| {
+            let state = latest.as_ref().map_err(String::clone).and_then(|latest| known.compare(container, latest));
+            Comparison {
+                user: container.user.clone(),
+                digest: latest.as_ref().ok().map(|latest| latest.root.clone()),
+                reason: state.clone().err(),
+                state: state.unwrap_or(Freshness::Unknown),
+            }
+        };
+        users.iter().map(compare).collect()
+    }
+
+    /// `roots`: what the tag led to for each container, where that is known.
+    async fn latest(
+        self: &Arc<Self>,
+        view: &Arc<View>,
+        (name, architecture, pull_secrets): &Question<'_>,
+        roots: BTreeSet<Option<Digest>>,
+    ) -> Result<Latest> {
+        let (upstream, root) = self.resolve_tag(view, name, pull_secrets).await?;
+        if roots.iter().all(|known| known.as_ref() == Some(&root)) {
+            return Ok(Latest { root, program: None, ids: BTreeSet::new() });
+        }
+        let _in_use = self.in_use.read().await;
+        let origin = Origin { upstream: Some(Arc::new(upstream)), ..Origin::new(view) };
+        let (manifest, config) = Box::pin(self.describe(&origin, name, &root, architecture)).await?;
+        let config_id = self.fetch_manifest(&origin, &manifest).await?.config.map(|config| config.digest);
+        let ids = [root.clone(), manifest].into_iter().chain(config_id).map(|id| id.to_string()).collect();
+        Ok(Latest { root, program: Some(program_of(&config)), ids })
+    }
+
+    /// Tries the logins that a pull would.
+    async fn resolve_tag(&self, view: &View, name: &str, pull_secrets: &[Vec<u8>]) -> Result<(Upstream, Digest)> {
+        let reference = Reference::parse(name).ok_or_else(|| Error::Invalid(format!("{name} is no image's name")))?;
+        let settings = self.settings_for(view, &reference).await;
+        let of_node = match &self.config.engine {
+            Some(engine) => engine.logins(name).await,
+            None => Credentials::default(),
+        };
+        let of_pod = fitting(name, pull_secrets.iter().map(Vec::as_slice));
+        let mut failure = Error::Denied("there is no login to try".to_owned());
+        for login in of_node.attempts(&of_pod) {
+            let upstream = Upstream::new(&settings, &reference, login);
+            match Box::pin(upstream.resolve(reference.version())).await {
+                Ok(root) => return Ok((upstream, root)),
+                Err(error @ Error::Unavailable(_)) => return Err(error),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+}

@@ -1,0 +1,43 @@
+//! File servers that the machines of their pods do not reach.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_values::shares::Server;
+
+use super::words::list;
+use super::{Facts, Level, Trouble};
+
+/// What the machines have found of one server.
+#[derive(Default)]
+struct Findings<'a> {
+    machines: Vec<&'a str>,
+    namespaces: BTreeSet<&'a str>,
+    why: &'a str,
+}
+
+/// One for each server. Only those who see pods of a namespace that uses it learn of it.
+pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
+    let is_visible = |namespace: &&str| facts.of_kind("Pod").any(|(about, _)| about.namespace == *namespace);
+    let mut servers: BTreeMap<&Server, Findings> = BTreeMap::new();
+    for (machine, checkup) in &facts.checkups {
+        for dead in &checkup.dead_servers {
+            let findings = servers.entry(&dead.server).or_default();
+            findings.machines.push(machine);
+            findings.namespaces.extend(dead.namespaces.iter().map(String::as_str).filter(is_visible));
+            findings.why = &dead.why;
+        }
+    }
+    let trouble = |(server, Findings { machines, namespaces, why }): (&Server, Findings)| Trouble {
+        id: format!("server {}:{}", server.host, server.port),
+        level: Level::Error,
+        title: format!("The {server} {why}."),
+        detail: format!(
+            "It has volumes of pods in {}, which cannot use them on {}.",
+            list(&Vec::from_iter(namespaces)),
+            list(&machines)
+        ),
+        advice: "Check its power, its network and its file service. Pods go on when it is back.".to_owned(),
+        ..Trouble::default()
+    };
+    servers.into_iter().filter(|(_, findings)| !findings.namespaces.is_empty()).map(trouble).collect()
+}
