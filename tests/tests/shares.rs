@@ -40,7 +40,7 @@ fn status_and_why_name_file_servers_that_do_not_serve_and_never_the_password() -
         format!("//{server}/films cannot be mounted"),
         format!("the NFS server {server} refuses"),
     ];
-    let shown = eventually("the servers' names", TIMEOUT, || {
+    let (shown, _) = eventually("the servers' names", TIMEOUT, || {
         let shown = shell(host, "skein status || true; skein why deployment/films; skein why deployment/photos")?;
         ensure(wanted.iter().all(|phrase| shown.contains(phrase)), || shown.clone()).map(|()| shown)
     })?;

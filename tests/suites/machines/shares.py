@@ -19,7 +19,8 @@ mkdir -p /srv/private /srv/public /srv/export/photos /srv/export/plain
 useradd --no-create-home anna; chown anna /srv/private; echo film >/srv/public/film
 smbpasswd -a -s anna
 printf '[global]\nmap to guest = bad user\nload printers = no\ndisable spoolss = yes\n' >/etc/samba/smb.conf
-printf '[private]\npath = /srv/private\nread only = no\n[public]\npath = /srv/public\nread only = no\nguest ok = yes\n' >>/etc/samba/smb.conf
+printf '[private]\npath = /srv/private\nread only = no\n' >>/etc/samba/smb.conf
+printf '[public]\npath = /srv/public\nread only = no\nguest ok = yes\n' >>/etc/samba/smb.conf
 echo '/srv/export 10.98.0.0/24(rw,no_root_squash,no_subtree_check)' >/etc/exports
 printf '[nfsd]\ngrace-time = 15\nlease-time = 15\n' >/etc/nfs.conf
 systemctl enable --now smbd nfs-server; systemctl disable --now docker docker.socket containerd; sync
