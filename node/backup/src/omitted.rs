@@ -1,4 +1,4 @@
-//! What applications keep outside claims, where no backup looks: folders of their hosts, and NFS exports.
+//! What applications keep outside claims, where no backup looks: folders of their hosts, and shares.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::Value;
 use skein_values::compose::PROJECT_LABEL;
 use skein_values::json::elements;
+use skein_values::shares::{Protocol, Share};
 
 use crate::objects::Object;
 
@@ -66,8 +67,9 @@ fn writes_to_host(spec: &Value) -> bool {
 }
 
 fn place(volume: &Value) -> Option<String> {
-    if let Some(path) = volume["nfs"]["path"].as_str() {
-        return Some(format!("the NFS export {}:{path}", volume["nfs"]["server"].as_str()?));
+    if let Some(Ok(share)) = Share::of(volume) {
+        let what = if share.protocol == Protocol::Nfs { "NFS export" } else { "SMB share" };
+        return Some(format!("the {what} {share}"));
     }
     let path = volume["hostPath"]["path"].as_str().or_else(|| volume["local"]["path"].as_str())?;
     let is_below = |folder: &str| Path::new(path).starts_with(folder);
