@@ -76,6 +76,7 @@ fn view(nodes: impl IntoIterator<Item = NodeView>) -> View {
         workloads: Vec::new(),
         pods: Vec::new(),
         lingering: BTreeSet::new(),
+        ending_in: BTreeSet::new(),
         orphans: Vec::new(),
         terminating: Vec::new(),
         next_orphan: None,
@@ -428,4 +429,17 @@ fn ephemeral_storage_counts_on_nodes_that_report_it() {
     let explanation = Room::new(&view, Vec::new()).explain(&needs, 0);
     assert!(explanation.starts_with("2/3 nodes are available: 1 Insufficient ephemeral-storage."), "{explanation}");
     assert!(explanation.contains("n1: 2048Mi ephemeral-storage asked for, 1024Mi of 3072Mi free"), "{explanation}");
+}
+
+#[test]
+fn among_the_nodes_with_its_data_a_pod_gets_the_one_that_it_prefers() {
+    let labels = Arc::new([("place".to_owned(), "home".to_owned())].into());
+    let view = view([node(1), NodeView { labels, ..node(2) }, node(3)]);
+    let home = json!({"matchExpressions": [{"key": "place", "operator": "In", "values": ["home"]}]});
+    let preferred = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": home}]});
+    let needs = &pod(json!({"affinity": {"nodeAffinity": preferred}}));
+    let group = &group("db");
+    let ask = Ask { name: "db", index: 0, needs, group, workload: group, avoid: None, only: None, data_nodes: None };
+    let best = Room::new(&view, Vec::new()).best_among(&[node(1).id, node(2).id].into(), &ask);
+    assert_eq!(best, Some(node(2).id));
 }
