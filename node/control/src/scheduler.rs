@@ -4,8 +4,8 @@
 //! Controllers decide which pods need a node. Filters are in [`filter`], scoring in `score`, node usage in [`Used`]. Nodes are evaluated
 //! once per group of identical pods, see `order`. Inter-pod constraints are in `topology`, victim selection in `preemption`.
 
-use std::cmp::Reverse;
 use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -234,7 +234,14 @@ impl<'a> Room<'a> {
             let is_hopeless = self.refusal(*i, ask.needs, &topology).map(|refusal| !refusal.is_for_other_pods());
             let (room, of_group) = (&self.nodes[*i], self.spread.get(ask.group).map(|counts| counts[*i]));
             let preference = Reverse(ask.needs.node_affinity.preference(&room.node.name, &room.node.labels));
-            (is_hopeless, ask.avoid == Some(room.node.id), ranks.get(i).copied(), of_group, preference, room.used.pods())
+            (
+                is_hopeless,
+                ask.avoid == Some(room.node.id),
+                ranks.get(i).copied(),
+                of_group,
+                preference,
+                room.used.pods(),
+            )
         });
         best.map(|i| self.nodes[i].node.id)
     }
