@@ -20,6 +20,8 @@ const RIGHTS_LIMIT = 8;
 const REVERSED_BY = { created: 'delete', changed: 'update', deleted: 'create' };
 const TO_DO = { created: 'Creates', changed: 'Changes', deleted: 'Deletes' };
 const DONE = { created: 'Created', changed: 'Changed', deleted: 'Deleted' };
+/** The annotations by which a Compose project knows what it has written. They would bury what the user changed. */
+const BOOKKEEPING = /"compose\.skein\.dev\/(hash|summary)"\]$/;
 
 let isUndoing = false;
 
@@ -40,7 +42,7 @@ export function changeList(changes, verbs = DONE) {
   const field = ({ path, from, to }) => [h('span', {}, path), value('del', '-', from), value('ins', '+', to)];
   const rest = (all, limit, noun) => all.length > limit && `and ${count(all.length - limit, `more ${noun}`)}`;
   const row = change => {
-    const fields = change.fields ?? [];
+    const fields = (change.fields ?? []).filter(({ path }) => !BOOKKEEPING.test(path));
     const lines = [fields.slice(0, FIELDS_LIMIT).map(field), rest(fields, FIELDS_LIMIT, 'field')];
     const title = [`${verbs[change.action]} `, h('b', {}, named(change))];
     return h('li', {}, title, fields.length > 0 && h('pre.diff', {}, lines));
@@ -108,11 +110,12 @@ async function agree(plan, planWithData) {
     {},
     part('Cannot be brought back', missing, 'bad'),
     part('Volumes that it deletes', volumes.map(volumeLine), 'bad'),
-    data,
     steps.length > 0 && [h('h3', {}, 'What it does'), changeList(steps, TO_DO)],
     part('Pods that it restarts', restarts.map(named), 'busy'),
     part('Left alone', leftAlone, 'busy'),
     notes(warnings),
+    // A long question is scrolled to its buttons, so this must stand next to them.
+    data,
   );
   const nothing = further ? 'Only its data is left to take back.' : 'There is nothing left to undo.';
   const lines = [`${operation.summary}, by ${operation.user}.`, !steps.length && nothing];
