@@ -43,7 +43,7 @@ const WHILE_WELL: [Row; 28] = [
     ("vera", "ps -o json", 0, &["\"items\": [", "\"wanted\": 2"]),
     ("admin", "top -o json", 0, &["\"nodes\": [", "\"pods\": [", "\"usage\""]),
     ("admin", "peers", 0, &[env!("CARGO_PKG_VERSION")]),
-    ("vera", "volume list", 0, &["default     spare   local   1Gi    Pending"]),
+    ("vera", "volume list", 0, &["default     spare   local   1Gi    -      Pending"]),
     ("vera", "ps --context elsewhere", 2, &["no kubeconfig has the context \"elsewhere\""]),
     ("admin", "notify ls", 1, &["on one of the cluster's machines"]),
     ("admin", "apply -f x", 2, &["kubectl does that: kubectl apply"]),
