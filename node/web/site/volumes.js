@@ -138,6 +138,8 @@ function location(volume) {
   const holder = csi?.volumeAttributes?.holder;
   if (holder) return h('p', {}, soft('Its primary is '), machineLink(holder));
   if (nfs) return h('p', {}, soft('On NFS at '), `${nfs.server}:${nfs.path}`);
+  const { source, server, share } = csi?.volumeAttributes ?? {};
+  if (source || server) return h('p', {}, soft('On the share '), source ?? `${server}:${share}`);
   const terms = nodeAffinity?.required?.nodeSelectorTerms?.flatMap(term => term.matchExpressions ?? []) ?? [];
   const hosts = terms.find(({ key, operator }) => key === 'kubernetes.io/hostname' && operator === 'In')?.values;
   return hosts?.length === 1 && h('p', {}, soft('Only on '), machineLink(hosts[0]));

@@ -263,7 +263,7 @@ mod tests {
         };
         let pods = [pod("shop", "db-0", "Running"), pod("shop", "once", "Succeeded"), pod("lab", "db-1", "Running")];
         let rows = table(vec![claim_row(&claim, &[volume], &pods)]).rows;
-        assert_eq!(rows, [["shop", "data", "copies", "1Gi", "Terminating", "h3,h1", "db-0"]]);
+        assert_eq!(rows, [["shop", "data", "copies", "1Gi", "-", "Terminating", "h3,h1", "-", "db-0"]]);
     }
 
     #[test]
@@ -272,6 +272,6 @@ mod tests {
         let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}});
         let spec = json!({"storageClassName": "local", "capacity": {"storage": "1Gi"}, "nodeAffinity": affinity});
         let volume = object(json!({"metadata": {"name": "pvc-1"}, "spec": spec, "status": {"phase": "Released"}}));
-        assert_eq!(table(vec![volume_row(&volume)]).rows, [["-", "pvc-1", "local", "1Gi", "Released", "h2", "-"]]);
+        assert_eq!(table(vec![volume_row(&volume)]).rows, [["-", "pvc-1", "local", "1Gi", "-", "Released", "h2", "-", "-"]]);
     }
 }

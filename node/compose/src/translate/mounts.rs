@@ -237,6 +237,9 @@ impl<'a> Translator<'a> {
         if let Some(Moved { path: inner, claim, .. }) = below.cloned() {
             let what = format!("{} in it has moved to the volume {claim}, and is stale here", inner.display());
             self.error(path, format!("{what}; mount that path itself"));
+        } else if let Some((project, _)) = self.moved_by_others().find(|(_, moved)| source.starts_with(moved)) {
+            let what = format!("{} is stale: its data has moved to a volume of the project {project}", source.display());
+            self.error(path, format!("{what}; to share that, include this file in that project"));
         } else if let Some(note) = note {
             let what = format!("{} is stale: its data has moved to a volume that this project lacks", source.display());
             self.error(
@@ -244,7 +247,22 @@ impl<'a> Translator<'a> {
                 format!("{what}; see skein trash, or to go on with the old files remove {}", note.display()),
             );
         }
+        // A backup of a whole disk is of use without that folder, so this is no error.
+        let inside = self.moved_by_others().filter(|(_, moved)| moved.starts_with(source) && *moved != source);
+        for (project, moved) in Vec::from_iter(inside) {
+            let what = format!("{} in it is stale: its data has moved to a volume of the project {project}", moved.display());
+            self.warn(path, format!("{what}; for backups, use skein backup"));
+        }
         self.host_path(pod, owner, mount, path)
+    }
+
+    /// The paths of this computer that other projects have moved, each with its project.
+    fn moved_by_others(&self) -> impl Iterator<Item = (&'a str, &'a Path)> + use<'a> {
+        let (cluster, files) = (self.setting.cluster, self.files);
+        let moved = cluster.all(CLAIM).filter_map(|claim| {
+            Some((claim["metadata"]["namespace"].text(), Path::new(annotation(claim, names::ORIGINAL)?)))
+        });
+        moved.filter(move |(project, path)| *project != cluster.namespace && files.entry(&note_beside(path)).is_some())
     }
 
     fn host_path(&mut self, pod: &mut Pod, owner: &str, mount: &Value, path: &str) -> Value {
@@ -316,6 +334,13 @@ impl<'a> Translator<'a> {
                     pod.spec["securityContext"]["fsGroup"] = gid.into();
                 }
                 let definition = &self.project.model[kind][source];
+                let file = definition["file"].as_str().map(Path::new);
+                if let Some((claim, inner)) = self.moved.iter().find_map(|it| Some((it.claim.clone(), it.inner(file?)?))) {
+                    let volume = add_volume(pod, claim_volume(&claim));
+                    mounts.push(json!({"name": volume, "mountPath": target, "subPath": inner, "readOnly": true}));
+                    pod.claims.insert(claim);
+                    continue;
+                }
                 let (object, key) = match definition["external"] == true {
                     true => (label(definition["name"].text()), definition["name"].text().to_owned()),
                     false => (UNNAMED.to_owned(), key_for(name, &format!("{kind}.{source}"))),

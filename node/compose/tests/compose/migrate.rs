@@ -105,3 +105,32 @@ fn no_service_starts_on_a_stale_original() {
     folder.write("data.moved-to-skein", "");
     assert!(World::default().plan(&folder).is_err(), "its claim is gone");
 }
+
+#[test]
+fn a_renamed_original_is_refused_and_a_secret_in_a_moved_folder_comes_from_the_claim() {
+    let mut world = World::default();
+    let folder = project("./data:/a");
+    migrate(&mut world, &folder);
+    folder.write("compose.yaml", "services:\n  web: {image: web, volumes: [./renamed:/a]}");
+    assert!(world.plan(&folder).err().unwrap()[0].contains("lacks the data of ./data"));
+
+    let secrets = "secrets: {rows: {file: ./data/inner/rows}}";
+    folder.write("compose.yaml", &format!("services:\n  web: {{image: web, secrets: [rows]}}\n{secrets}"));
+    world.up(&folder);
+    let spec = world.template("web")["spec"].take();
+    assert_eq!(spec["containers"][0]["volumeMounts"][0]["subPath"], "inner/rows");
+    assert!(spec["volumes"][0]["persistentVolumeClaim"].is_object(), "{spec}");
+}
+
+#[test]
+fn another_project_learns_whose_volume_has_the_data() {
+    let mut world = World::default();
+    let folder = project("./data:/a");
+    migrate(&mut world, &folder);
+    folder.write("data.moved-to-skein", "");
+    let other = |path: &str| folder.write("compose.yaml", &format!("name: other\nservices:\n  tar: {{image: t, volumes: ['{path}:/a']}}"));
+    other("./data");
+    assert!(world.plan(&folder).err().unwrap()[0].contains("a volume of the project shop"));
+    other(".");
+    assert!(texts(&world.plan(&folder).unwrap().translation.warnings).concat().contains("data in it is stale"));
+}

@@ -17,22 +17,25 @@ impl Machine {
     fn container(&self, image: &str) -> Start {
         let workload = self.state(WEB);
         let template = self.get(&name(WEB)).unwrap()["spec"]["template"]["spec"]["image"].take();
-        let set = workload.key().child(&Kind::new("ReplicaSet.apps"), template.as_str().unwrap(), 1);
+        let set = workload.key().child(&Kind::new("ReplicaSet.apps"), &template.as_str().unwrap().replace([':', '/', ' '], "-"), 1);
         Start { container: "main".into(), image: image.into(), update: Update::of(workload, &set) }
     }
 
     /// Does what a node does before it starts a container. Returns whether it has tried a snapshot.
     fn start(&mut self, image: &str, outcome: Result<u64, String>) -> bool {
-        let start = self.container(image);
+        self.start_with(&self.container(image), outcome)
+    }
+
+    fn start_with(&mut self, start: &Start, outcome: Result<u64, String>) -> bool {
         let decision = start.decide(self.state(DATA));
         let notes = match &decision {
             Decision::Note(notes) => notes.clone(),
             Decision::Take(taken_ms) => {
                 let updates = vec![start.update.clone()];
                 let snapshot = Snapshot { taken_ms: *taken_ms, node: self.store.me(), outcome, updates };
-                snapshot.notes(&start, &Snapshot::of(self.state(DATA))).0
+                snapshot.notes(start, &Snapshot::of(self.state(DATA))).0
             }
-            Decision::Barred => panic!("{image} is barred"),
+            Decision::Barred => panic!("{start:?} is barred"),
         };
         notes.into_iter().for_each(|note| self.note(DATA, note));
         matches!(decision, Decision::Take(_))
@@ -74,6 +77,40 @@ fn a_snapshot_needs_another_template_and_another_image_and_a_claim_keeps_four() 
     }
     let sizes = Snapshot::of(machine.state(DATA)).into_iter().map(|snapshot| snapshot.outcome.unwrap());
     assert_eq!(Vec::from_iter(sizes), [4, 5, 6, 7]);
+}
+
+#[test]
+fn a_container_that_an_update_adds_starts_after_the_snapshot() {
+    let mut machine = running();
+    let added = |machine: &Machine, name: &str| Start { container: name.into(), ..machine.container("tool") };
+    assert!(!machine.start_with(&added(&machine, "first"), Ok(1)), "it is as old as the data");
+    machine.begin("ann");
+    machine.put(WEB, &web("v2"));
+    assert!(machine.start_with(&added(&machine, "migration"), Ok(1)));
+    assert!(!machine.start("v2", Ok(2)), "one snapshot stands for both");
+}
+
+#[test]
+fn a_single_pod_with_the_new_version_starts_after_the_snapshot_of_the_update_that_follows() {
+    let mut machine = running();
+    machine.update("hub:5000/app:1 one", Ok(1));
+    let single = |image: &str| {
+        let update = Update::of_single_pod(image.split_once(' ').unwrap().1);
+        Start { container: "run".into(), image: image.into(), update }
+    };
+    for known_or_unrelated in ["hub:5000/app:1 one", "hub:5000/tar:1 three"] {
+        assert!(!machine.start_with(&single(known_or_unrelated), Ok(0)));
+    }
+    machine.begin("ann");
+    let start = single("hub:5000/app:2 two");
+    assert_eq!(start.decide(machine.state(DATA)), Decision::Take(0));
+    let (taken_ms, node) = (machine.now.wall_ms, machine.store.me());
+    let snapshot = Snapshot { taken_ms, node, outcome: Ok(2), updates: vec![start.update.clone()] };
+    snapshot.notes(&start, &[]).0.into_iter().for_each(|note| machine.note(DATA, note));
+    machine.begin("ann");
+    machine.put(WEB, &web("v2"));
+    assert!(!machine.start("hub:5000/app:2 two", Ok(3)));
+    assert_eq!(Snapshot::of(machine.state(DATA)).pop().unwrap().updates.len(), 2);
 }
 
 #[test]

@@ -17,13 +17,15 @@ use crate::stateful::ClaimRules;
 use crate::{History, Object, Operation};
 
 /// The fields whose value is the name of an object, or has it under `name`, with that object's kind.
-const REFERENCES: [(&str, &str); 17] = [
+const REFERENCES: [(&str, &str); 19] = [
     ("claimName", CLAIM),
     ("secretName", SECRET),
     ("secret", SECRET),
     ("secretRef", SECRET),
     ("secretKeyRef", SECRET),
     ("imagePullSecrets", SECRET),
+    ("nodePublishSecretRef", SECRET),
+    ("nodeStageSecretRef", SECRET),
     ("configMap", "ConfigMap"),
     ("configMapRef", "ConfigMap"),
     ("configMapKeyRef", "ConfigMap"),

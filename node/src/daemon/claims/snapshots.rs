@@ -119,13 +119,13 @@ impl Daemon {
             let last = attempts.get(&key);
             match claimed.change.clone() {
                 _ if last.is_some_and(Attempt::is_running) => {}
-                Some((_, Decision::Barred)) => {
+                (_, Decision::Barred) => {
                     let claim = key.name();
                     return Err(format!("the claim {claim} has its data from before this update, which was undone"));
                 }
-                Some((_, Decision::Note(edits))) => self.note_claim(&key, edits, Durability::Local).await,
+                (_, Decision::Note(edits)) => self.note_claim(&key, edits, Durability::Local).await,
                 // If it was tried, its note was refused.
-                Some((start, Decision::Take(least_ms))) if last.is_none_or(|last| last.start != start) => {
+                (start, Decision::Take(least_ms)) if last.is_none_or(|last| last.start != start) => {
                     if attempts.len() >= MAX_ATTEMPTS {
                         attempts.retain(|_, attempt| attempt.is_running());
                     }
@@ -138,7 +138,7 @@ impl Daemon {
                         drop(sender);
                     });
                 }
-                Some((_, Decision::Take(_))) | None => {}
+                (_, Decision::Take(_)) => {}
             }
             let attempt = attempts.get(&key).filter(|attempt| attempt.is_running());
             running.extend(attempt.map(|attempt| (key.clone(), attempt.running.clone())));

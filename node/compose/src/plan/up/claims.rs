@@ -8,7 +8,7 @@ use super::{OldVolumes, Planner};
 use crate::cluster::{self, CLAIM, Record, annotation, name_of, summary_of};
 use crate::files::{Entry, Files};
 use crate::json::Json as _;
-use crate::names::{ENGINE, EXTERNAL, HOSTNAME, IMPORTING, ONE_OFF, VOLUME};
+use crate::names::{ENGINE, EXTERNAL, HOSTNAME, IMPORTING, ONE_OFF, PATH, VOLUME};
 use crate::plan::{Step, claims_of};
 use crate::problem::Problem;
 use crate::translate::Translation;
@@ -43,6 +43,25 @@ impl Planner<'_> {
                     "{} would be empty: its data is in {}; copy that, or begin without it with --empty-volumes",
                     path.display(),
                     from.join(inner).display()
+                )));
+            }
+        }
+    }
+
+    /// A service that gives up a moved folder for a path of the host has probably had the stale original renamed.
+    pub(super) fn check_moved(&mut self, translation: &Translation) {
+        let host_paths = |workload: &Value| -> Vec<String> {
+            let volumes = workload["spec"]["template"]["spec"]["volumes"].items().iter();
+            volumes.filter_map(|volume| volume["hostPath"]["path"].as_str()).map(str::to_owned).collect()
+        };
+        for new in translation.objects.iter().filter(|one| cluster::is_workload(one)) {
+            let Some(old) = self.cluster.workload(name_of(new)) else { continue };
+            let given_up = claims_of(old).filter(|name| claims_of(new).all(|kept| kept != *name));
+            let moved = given_up.filter_map(|name| annotation(self.cluster.find(CLAIM, name)?, PATH)).next();
+            let added = host_paths(new).into_iter().find(|path| !host_paths(old).contains(path));
+            if let Some((moved, added)) = moved.zip(added).filter(|_| self.request.old_volumes != OldVolumes::Leave) {
+                self.report.error(Problem::plain(format!(
+                    "{added} lacks the data of {moved}, which has moved to a volume; name {moved} again, or go on without it with --empty-volumes"
                 )));
             }
         }

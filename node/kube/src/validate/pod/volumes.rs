@@ -28,7 +28,7 @@ pub(super) fn volumes<'a>(spec: &'a Value, path: &str, problems: &mut Vec<Proble
         one_kind(volume, &KINDS, &here, "volume", problems);
         match Share::of(volume) {
             Some(Err(error @ ShareError::Driver)) => {
-                problems.push(Problem::not_yet(format!("{here}.csi"), error.as_str()))
+                problems.push(Problem::not_yet(format!("{here}.csi"), error.as_str()));
             }
             Some(Err(error)) => problems.push(Problem::forbidden(format!("{here}.csi"), error.as_str())),
             _ => {}

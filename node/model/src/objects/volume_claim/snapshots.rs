@@ -7,12 +7,15 @@
 //! 3. A snapshot that was taken after a workload was changed stands for that change too. Services that share a claim get one.
 //! 4. The pods of an update never start on the data from before it, until their workload is changed again. An undo puts the earlier
 //!    template back, but they may outlast it for a moment.
+//! 5. A container that a claim does not know is an update too, if its workload was changed after the claim had data. It may be the one
+//!    that migrates.
+//! 6. So may a single pod with a new version of a known image, as of `compose run`. Its snapshot stands for the update to that version.
 
 use serde::{Deserialize, Serialize};
 use skein_claims::snapshots::{DEFAULT_LIMIT_BYTES, MAX_PER_CLAIM};
-use skein_crdt_state::{Edit, Kind, LeafPath, ObjectKey, ObjectState, Scalar};
+use skein_crdt_state::{Edit, Kind, Leaf, LeafPath, ObjectKey, ObjectState, Scalar};
 use skein_gossip::NodeId;
-use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
+use skein_values::volumes::{FORMER_CLASS_ANNOTATION, SNAPSHOT_LIMIT_ANNOTATION};
 
 use super::revival::Revived;
 use crate::objects::quantity::Quantity;
@@ -28,6 +31,8 @@ const BARRED_NOTE: &str = "$barred";
 const BACKED_UP_NOTE: &str = "$backedUp";
 /// The most containers that a claim remembers, and the most updates of one snapshot. Further ones get no snapshots.
 const MAX_USERS: usize = 128;
+/// What stands for the workload of a pod that gets no updates. No object has this name.
+const SINGLE_POD: &str = "a single pod";
 
 /// A container that is about to start with a claim that it may write to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +97,12 @@ impl Update {
         Update { workload: workload.key().name().to_owned(), changed_ms: changed.millis(), set: set.to_string() }
     }
 
+    /// What stands for one in a pod that gets no updates. `image_id` is the engine's.
+    #[must_use]
+    pub fn of_single_pod(image_id: &str) -> Self {
+        Update { workload: SINGLE_POD.to_owned(), changed_ms: 0, set: image_id.to_owned() }
+    }
+
     fn is(&self, other: &Update) -> bool {
         self.workload == other.workload && self.changed_ms == other.changed_ms
     }
@@ -122,18 +133,25 @@ impl Start {
         if !is_changed_since && barred.is_some_and(|sets| sets.contains(&self.update.set)) {
             return Decision::Barred;
         }
-        let Some(ran) = claim.get(&self.path()).and_then(parse::<Ran>) else {
-            let has_room = claim.leaves().keys().filter(|path| path.starts_with(RAN_NOTE)).count() < MAX_USERS;
-            return Decision::Note(Vec::from_iter(has_room.then(|| self.note())));
-        };
-        if ran.set == self.update.set {
+        let ran = claim.get(&self.path()).and_then(parse::<Ran>);
+        let is_full = ran.is_none() && runs(claim).count() >= MAX_USERS;
+        if is_full || ran.as_ref().is_some_and(|ran| ran.set == self.update.set) {
             return Decision::Note(Vec::new());
         }
-        if ran.image == self.image || limit_bytes(claim) == 0 {
+        if self.update.workload == SINGLE_POD {
+            let is_due = self.is_new_version(claim) && limit_bytes(claim) > 0;
+            return if is_due { Decision::Take(0) } else { Decision::Note(Vec::new()) };
+        }
+        let is_update = match ran {
+            Some(ran) => ran.image != self.image,
+            None => had_data_ms(claim).is_some_and(|since| self.update.changed_ms > since),
+        };
+        if !is_update || limit_bytes(claim) == 0 {
             return Decision::Note(vec![self.note()]);
         }
+        let of_single_pod = Update::of_single_pod(name_and_id(&self.image).1);
         match Snapshot::of(claim).pop() {
-            Some(mut last) if last.taken_ms >= self.update.changed_ms => {
+            Some(mut last) if last.taken_ms >= self.update.changed_ms || last.updates.contains(&of_single_pod) => {
                 if last.updates.len() < MAX_USERS && !last.updates.iter().any(|known| known.is(&self.update)) {
                     last.updates.push(self.update.clone());
                 }
@@ -142,6 +160,34 @@ impl Start {
             _ => Decision::Take(self.update.changed_ms),
         }
     }
+
+    /// Whether another version of its image has run on a claim, and this one has not.
+    fn is_new_version(&self, claim: &ObjectState) -> bool {
+        let known: Vec<Ran> = runs(claim).filter_map(|leaf| parse(&leaf.value)).collect();
+        let (name, id) = name_and_id(&self.image);
+        known.iter().any(|ran| name_and_id(&ran.image).0 == name) && known.iter().all(|ran| name_and_id(&ran.image).1 != id)
+    }
+}
+
+/// The notes of what has run on a claim.
+fn runs(claim: &ObjectState) -> impl Iterator<Item = &Leaf> {
+    claim.leaves().iter().filter(|(path, _)| path.starts_with(RAN_NOTE)).map(|(_, leaf)| leaf)
+}
+
+/// Since when a claim has had data that containers wrote. One that was converted or taken back began with that.
+fn had_data_ms(claim: &ObjectState) -> Option<u64> {
+    let is_converted = claim.get(&format!("metadata.annotations[\"{FORMER_CLASS_ANNOTATION}\"]")).is_some();
+    if is_converted || claim.get(BARRED_NOTE).is_some() {
+        return Some(claim.born().millis());
+    }
+    runs(claim).map(|leaf| leaf.stamp.millis()).min()
+}
+
+/// The name of [`Start::image`] without its tag and digest, and its id.
+fn name_and_id(image: &str) -> (&str, &str) {
+    let (reference, id) = image.split_once(' ').unwrap_or((image, image));
+    let name = reference.split_once('@').map_or(reference, |(name, _)| name);
+    (name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name), id)
 }
 
 impl Snapshot {

@@ -20,6 +20,7 @@ pub(super) struct Container {
     slot: String,
     name: String,
     image: String,
+    image_id: String,
     folders: Vec<String>,
 }
 
@@ -32,8 +33,7 @@ pub(super) struct Claimed {
     pub(super) limit: u64,
     pub(super) has_trash: bool,
     pub(super) earlier: Vec<Snapshot>,
-    /// `None`: the container is not of a workload that gets updates.
-    pub(super) change: Option<(Start, Decision)>,
+    pub(super) change: (Start, Decision),
 }
 
 /// The last change of a slot's workload. A Job that a program has made is never updated, and there may be many of them.
@@ -58,7 +58,8 @@ impl Container {
             namespace: spec.namespace.clone(),
             slot: spec.slot.clone(),
             name: spec.id.container.to_string(),
-            image: format!("{} {image}", spec.image),
+            image: spec.image.clone(),
+            image_id: image.to_owned(),
             folders: folders.to_vec(),
         }
     }
@@ -69,7 +70,8 @@ impl Container {
             return Vec::new();
         }
         let update = self.slot.parse().ok().and_then(|slot| update_of(node, &slot));
-        let start = update.map(|update| Start { container: self.name.clone(), image: self.image.clone(), update });
+        let update = update.unwrap_or_else(|| Update::of_single_pod(&self.image_id));
+        let start = Start { container: self.name.clone(), image: format!("{} {}", self.image, self.image_id), update };
         let kind = Kind::new(VOLUME_CLAIM_KIND);
         let near = node.store().live(&kind).filter(|claim| claim.key().namespace() == Some(&self.namespace));
         let claimed = near.filter_map(|claim| {
@@ -80,7 +82,7 @@ impl Container {
                 limit: snapshots::limit_bytes(claim),
                 has_trash: node.keeps_deleted_data(),
                 earlier: Snapshot::of(claim),
-                change: start.as_ref().map(|start| (start.clone(), start.decide(claim))),
+                change: (start.clone(), start.decide(claim)),
             })
         });
         claimed.collect()
