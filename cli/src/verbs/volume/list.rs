@@ -272,6 +272,9 @@ mod tests {
         let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}});
         let spec = json!({"storageClassName": "local", "capacity": {"storage": "1Gi"}, "nodeAffinity": affinity});
         let volume = object(json!({"metadata": {"name": "pvc-1"}, "spec": spec, "status": {"phase": "Released"}}));
-        assert_eq!(table(vec![volume_row(&volume)]).rows, [["-", "pvc-1", "local", "1Gi", "-", "Released", "h2", "-", "-"]]);
+        assert_eq!(
+            table(vec![volume_row(&volume)]).rows,
+            [["-", "pvc-1", "local", "1Gi", "-", "Released", "h2", "-", "-"]]
+        );
     }
 }

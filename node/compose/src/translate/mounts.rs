@@ -238,7 +238,8 @@ impl<'a> Translator<'a> {
             let what = format!("{} in it has moved to the volume {claim}, and is stale here", inner.display());
             self.error(path, format!("{what}; mount that path itself"));
         } else if let Some((project, _)) = self.moved_by_others().find(|(_, moved)| source.starts_with(moved)) {
-            let what = format!("{} is stale: its data has moved to a volume of the project {project}", source.display());
+            let what =
+                format!("{} is stale: its data has moved to a volume of the project {project}", source.display());
             self.error(path, format!("{what}; to share that, include this file in that project"));
         } else if let Some(note) = note {
             let what = format!("{} is stale: its data has moved to a volume that this project lacks", source.display());
@@ -250,7 +251,8 @@ impl<'a> Translator<'a> {
         // A backup of a whole disk is of use without that folder, so this is no error.
         let inside = self.moved_by_others().filter(|(_, moved)| moved.starts_with(source) && *moved != source);
         for (project, moved) in Vec::from_iter(inside) {
-            let what = format!("{} in it is stale: its data has moved to a volume of the project {project}", moved.display());
+            let what =
+                format!("{} in it is stale: its data has moved to a volume of the project {project}", moved.display());
             self.warn(path, format!("{what}; for backups, use skein backup"));
         }
         self.host_path(pod, owner, mount, path)
@@ -335,7 +337,9 @@ impl<'a> Translator<'a> {
                 }
                 let definition = &self.project.model[kind][source];
                 let file = definition["file"].as_str().map(Path::new);
-                if let Some((claim, inner)) = self.moved.iter().find_map(|it| Some((it.claim.clone(), it.inner(file?)?))) {
+                if let Some((claim, inner)) =
+                    self.moved.iter().find_map(|it| Some((it.claim.clone(), it.inner(file?)?)))
+                {
                     let volume = add_volume(pod, claim_volume(&claim));
                     mounts.push(json!({"name": volume, "mountPath": target, "subPath": inner, "readOnly": true}));
                     pod.claims.insert(claim);

@@ -128,7 +128,9 @@ fn another_project_learns_whose_volume_has_the_data() {
     let folder = project("./data:/a");
     migrate(&mut world, &folder);
     folder.write("data.moved-to-skein", "");
-    let other = |path: &str| folder.write("compose.yaml", &format!("name: other\nservices:\n  tar: {{image: t, volumes: ['{path}:/a']}}"));
+    let other = |path: &str| {
+        folder.write("compose.yaml", &format!("name: other\nservices:\n  tar: {{image: t, volumes: ['{path}:/a']}}"))
+    };
     other("./data");
     assert!(world.plan(&folder).err().unwrap()[0].contains("a volume of the project shop"));
     other(".");

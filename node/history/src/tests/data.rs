@@ -17,7 +17,11 @@ impl Machine {
     fn container(&self, image: &str) -> Start {
         let workload = self.state(WEB);
         let template = self.get(&name(WEB)).unwrap()["spec"]["template"]["spec"]["image"].take();
-        let set = workload.key().child(&Kind::new("ReplicaSet.apps"), &template.as_str().unwrap().replace([':', '/', ' '], "-"), 1);
+        let set = workload.key().child(
+            &Kind::new("ReplicaSet.apps"),
+            &template.as_str().unwrap().replace([':', '/', ' '], "-"),
+            1,
+        );
         Start { container: "main".into(), image: image.into(), update: Update::of(workload, &set) }
     }
 

@@ -92,9 +92,11 @@ pub(super) async fn run(
     for object in exports.iter().map(|export| &export.claim).chain([&record.secret()]) {
         steps::delete(client, object).await?;
     }
-    let first = exports.iter().filter_map(|export| export.warning.as_ref()).map(|what| printable(&format!("First: {what}.")));
+    let first =
+        exports.iter().filter_map(|export| export.warning.as_ref()).map(|what| printable(&format!("First: {what}.")));
     let written = "The data is written out, and skein's volumes are in its trash.".to_owned();
-    Screen::stdout().print_lines([written].into_iter().chain(first).chain(["To start: docker compose up -d".to_owned()]))
+    Screen::stdout()
+        .print_lines([written].into_iter().chain(first).chain(["To start: docker compose up -d".to_owned()]))
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

@@ -165,7 +165,8 @@ impl Start {
     fn is_new_version(&self, claim: &ObjectState) -> bool {
         let known: Vec<Ran> = runs(claim).filter_map(|leaf| parse(&leaf.value)).collect();
         let (name, id) = name_and_id(&self.image);
-        known.iter().any(|ran| name_and_id(&ran.image).0 == name) && known.iter().all(|ran| name_and_id(&ran.image).1 != id)
+        known.iter().any(|ran| name_and_id(&ran.image).0 == name)
+            && known.iter().all(|ran| name_and_id(&ran.image).1 != id)
     }
 }
 
