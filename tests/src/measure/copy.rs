@@ -41,8 +41,8 @@ pub fn run() -> Outcome<String> {
             "(skein compose migrate --yes >log 2>&1 &); until grep -qs 'is copied' log; do sleep 0.05; done",
         )?;
         shell(host, "cd big; timeout 120 sh -c 'until grep -q \"originals stay\" log; do sleep 1; done'")?;
-        let claim = shell(host, "skein volume ls | grep -o 'big/folder-[^ ]*'")?;
-        let convert = seconds(host, &format!("skein volume convert {} --to local --yes", claim.trim()))?;
+        let claim = shell(host, "skein volume ls | grep -o 'folder-[^ ]*'")?;
+        let convert = seconds(host, &format!("skein volume convert big/{} --to local --yes", claim.trim()))?;
         let ratios = [migrate, convert].map(|own| format!("{:.2}", own / plain));
         let times = [plain, migrate, convert].map(|time| format!("{time:.1}"));
         rows.push([&[name.to_owned()][..], &times, &ratios].concat());
