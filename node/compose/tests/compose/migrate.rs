@@ -129,7 +129,7 @@ fn another_project_learns_whose_volume_has_the_data() {
     migrate(&mut world, &folder);
     folder.write("data.moved-to-skein", "");
     let other = |path: &str| {
-        folder.write("compose.yaml", &format!("name: other\nservices:\n  tar: {{image: t, volumes: ['{path}:/a']}}"))
+        folder.write("compose.yaml", &format!("name: other\nservices:\n  tar: {{image: t, volumes: ['{path}:/a']}}"));
     };
     other("./data");
     assert!(world.plan(&folder).err().unwrap()[0].contains("a volume of the project shop"));
