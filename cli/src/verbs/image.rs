@@ -62,7 +62,7 @@ pub(super) fn path_of(name: &str) -> Result<String, Failure> {
     Ok(format!("{VERBS_PATH}/{name}"))
 }
 
-pub(super) async fn overview(client: &Client) -> Result<Value, Failure> {
+pub(crate) async fn overview(client: &Client) -> Result<Value, Failure> {
     match client.get(VERBS_PATH).await {
         Err(ClientError::Refused { code: 404, .. }) => {
             Err(Failure::new("that node's skein shares no images").next("upgrade it, and restart its daemon"))

@@ -283,8 +283,11 @@ impl Mover<'_> {
         for claim in cluster.claim_names() {
             convert::await_copies(self.client, &format!("{}/{claim}", cluster.namespace)).await?;
         }
+        let here = self.request.machine.as_deref().unwrap_or("");
+        let images = machine::await_images(self.client, self.project, here);
+        crate::progress::during("copying the images to a second machine", images).await?;
         let cluster = read(self.client, &self.project.name).await?;
-        up::tell(&cluster, &self.project.name, self.request.machine.as_deref().unwrap_or(""))?;
+        up::tell(&cluster, &self.project.name, here)?;
         if !cluster.originals().is_empty() {
             note("The originals stay, and no longer change. To go back to Docker: sudo skein compose migrate --back");
         }

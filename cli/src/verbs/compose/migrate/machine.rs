@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::Value;
 use skein_backup::size;
-use skein_compose::Cluster;
 use skein_compose::plan::{Contents, DockerVolume, Migration, Request};
+use skein_compose::{Cluster, Project, familiar};
 use skein_folders::{Disk, survey};
 use skein_values::json::elements;
 use skein_values::volumes::room_for;
@@ -20,12 +20,15 @@ use super::super::images::docker;
 use super::super::warn;
 use crate::client::{Client, ClientError, encode};
 use crate::failure::Failure;
-use crate::verbs::image::no_docker;
+use crate::verbs::image::{no_docker, overview};
 
 /// How many files of an original are looked at for a change, at each `up`.
 const MAX_CHECKED_ENTRIES: u64 = 20_000;
 /// The types of the file systems of NFS, SMB and Ceph, as `statfs` has them.
 const SHARES: [i64; 5] = [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
+/// How long a second machine may take to copy the project's images, and how often that is looked at.
+const IMAGES_TIMEOUT: Duration = Duration::from_secs(300);
+const IMAGES_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the leader may take to note that a new claim is replicated, and how often that is tried.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -207,4 +210,27 @@ pub(super) async fn start_containers(names: &BTreeSet<String>) -> Result<(), Fai
 /// With the policy `always`, Docker starts a stopped container when the machine boots.
 pub(super) async fn set_restart(names: &BTreeSet<String>, policy: &str) -> Result<(), Failure> {
     for_containers(&["update", "--restart", policy], names).await
+}
+
+/// Waits until another machine has the project's images that no registry has. Until then it would not survive this one.
+pub(super) async fn await_images(client: &Client, project: &Project, machine: &str) -> Result<(), Failure> {
+    if elements(&client.get("/api/v1/nodes").await?["items"]).count() < 2 {
+        return Ok(());
+    }
+    let used: BTreeSet<String> = project.services().iter().map(|service| familiar(&project.image(service))).collect();
+    let begun = Instant::now();
+    loop {
+        let rows = serde_json::from_value::<Vec<skein_images::Row>>(overview(client).await?["images"].take());
+        let mut rows = rows.map_err(ClientError::OtherVersion)?;
+        rows.retain(|row| used.contains(&row.name) && row.origin != "pulled" && row.machines.iter().eq([machine]));
+        let Some(row) = rows.first() else { return Ok(()) };
+        if begun.elapsed() > IMAGES_TIMEOUT {
+            warn(format!(
+                "only {machine} has the image {}, so its services would not survive; see skein status",
+                row.name
+            ));
+            return Ok(());
+        }
+        tokio::time::sleep(IMAGES_INTERVAL).await;
+    }
 }
