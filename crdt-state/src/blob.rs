@@ -19,8 +19,8 @@ use crate::{Envelope, ObjectKey};
 pub const MAX_BLOB_BYTES: usize = 1_500_000;
 /// The longest string that is kept in the document itself, in bytes.
 pub const MAX_INLINE_BYTES: usize = 32 * 1024;
-/// Controllers read and copy this subtree, so it stays inline, up to the size limit of a change.
-const READ_BY_CONTROLLERS: &str = "spec";
+/// Controllers read and copy what is below these paths, so it stays inline, up to the size limit of a change.
+const READ_BY_CONTROLLERS: [&str; 2] = ["spec", r#"metadata.annotations["skein.dev/admitted"]"#];
 /// If the strings of one write are longer than this together, in bytes, the longest become external too, so the change stays within
 /// [`MAX_CHANGE_BYTES`](crate::validation::MAX_CHANGE_BYTES).
 const MAX_INLINE_BYTES_OF_A_WRITE: usize = 48 * 1024;
@@ -230,7 +230,7 @@ fn which_are_external(edits: &[Edit]) -> BTreeSet<usize> {
     for (number, edit) in edits.iter().enumerate() {
         match &edit.value {
             Some(Scalar::External(_)) => drop(external.insert(number)),
-            Some(Scalar::Str(_)) if edit.path.starts_with(READ_BY_CONTROLLERS) => {}
+            Some(Scalar::Str(_)) if READ_BY_CONTROLLERS.iter().any(|path| edit.path.starts_with(path)) => {}
             Some(Scalar::Str(text)) if text.len() > MAX_INLINE_BYTES => drop(external.insert(number)),
             Some(Scalar::Str(text)) => inline.push((text.len(), number)),
             _ => {}

@@ -46,6 +46,7 @@ mod notify;
 mod operators;
 mod page;
 mod pod_accounts;
+mod pod_security;
 mod programs;
 mod pure_crates;
 mod quorum;

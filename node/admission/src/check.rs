@@ -56,12 +56,13 @@ pub fn problems(object: &Value) -> Vec<Problem> {
 pub fn warnings(object: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     let on_pods = |rules: &Value| elements(rules).any(is_for_new_pods);
-    let derived = "the pods of Deployments, Jobs and other workloads are derived from their templates, and pass no";
-    for webhook in elements(&object["webhooks"]).filter(|webhook| on_pods(&webhook["rules"])) {
-        warnings.push(format!("{}: {derived} webhook; it sees only pods that clients create", text(&webhook["name"])));
-    }
-    if on_pods(&object["spec"]["matchConstraints"]["resourceRules"]) {
-        warnings.push(format!("spec.matchConstraints: {derived} policy; check the workloads' templates too"));
+    // Only mutating ones have this field. What the others would refuse, `skein status` names.
+    let mutates = elements(&object["webhooks"]).filter(|webhook| webhook["reinvocationPolicy"].is_string());
+    for webhook in mutates.filter(|webhook| on_pods(&webhook["rules"])) {
+        warnings.push(format!(
+            "{}: it changes the pods of an existing workload from its next rollout on, as after kubectl rollout restart",
+            text(&webhook["name"])
+        ));
     }
     if object["spec"]["auditAnnotations"][0].is_object() {
         warnings.push("spec.auditAnnotations: skein's audit log has no annotations; these have no effect".to_owned());

@@ -1,19 +1,22 @@
 //! Admission webhooks and ValidatingAdmissionPolicies: which of them a request concerns, what they are asked, and what
 //! their answers mean. It all works on plain JSON, for built-in and custom kinds alike. The API makes the calls.
 //!
-//! 1. Mutating webhooks come first, one by one, by the names of their configurations. Then come policies, then validating
-//!    webhooks, all at once.
+//! 1. Mutating webhooks come first, one by one, by the names of their configurations. Then come [`pod_security`] and policies,
+//!    then validating webhooks, all at once.
 //! 2. Objects of the group `admissionregistration.k8s.io` pass none of them. Otherwise a broken one could not be removed.
 //! 3. A webhook that cannot be asked refuses the write, unless its `failurePolicy` is `Ignore`. Pulling a cable must not
 //!    lift a policy.
 //! 4. A configuration counts only if it has the annotation [`ACTIVE_ANNOTATION`], which the API adds to every write of it once all
 //!    nodes call webhooks. Earlier releases stored configurations and never called them, and an upgrade alone must not
 //!    begin to refuse writes.
+//! 5. A workload's pods pass them once for each [`template`], when that is written.
 
 pub mod check;
 mod matching;
+pub mod pod_security;
 mod policy;
 mod request;
+pub mod template;
 #[cfg(test)]
 mod tests;
 mod webhook;

@@ -46,6 +46,13 @@ impl Matcher {
         if asked.version.group == GROUP || first(&self.excluded).is_some() { None } else { first(&self.rules) }
     }
 
+    /// Whether it matches some such requests in this namespace, whatever their objects.
+    pub(crate) fn may_concern(&self, attributes: &Attributes, namespace: &Value) -> bool {
+        let selects =
+            |selector: &LabelSelector| selector.is_empty() || selector.matches(&namespace["metadata"]["labels"]);
+        self.version(attributes).is_some() && self.namespaces.as_ref().is_none_or(selects)
+    }
+
     /// Whether the selectors match. The object's does if it matches the new object or the old one.
     pub(crate) fn selects(&self, request: &Request<'_>) -> bool {
         let selects = |selector: &Option<LabelSelector>, object: &Value| {

@@ -86,6 +86,12 @@ impl Binding {
         self.matcher.version(request.attributes).is_some() && self.matcher.selects(request)
     }
 
+    /// Whether it is about some such requests in this namespace, whatever their objects.
+    #[must_use]
+    pub fn may_concern(&self, attributes: &Attributes, namespace: &Value) -> bool {
+        self.matcher.may_concern(attributes, namespace)
+    }
+
     /// The namespace in which its parameters are, if their kind has namespaces.
     #[must_use]
     pub fn param_namespace<'a>(&'a self, attributes: &'a Attributes) -> &'a str {
@@ -148,6 +154,12 @@ impl Policy {
             variables: elements(&spec["variables"]).enumerate().map(variable).collect(),
             validations: elements(&spec["validations"]).map(validation).collect(),
         }
+    }
+
+    /// Whether it is about some such requests in this namespace, whatever their objects.
+    #[must_use]
+    pub fn may_concern(&self, attributes: &Attributes, namespace: &Value) -> bool {
+        self.matcher.may_concern(attributes, namespace)
     }
 
     /// The version in which it wants to see a request's objects; `None` if its rules do not match.

@@ -97,6 +97,12 @@ impl Webhook {
         }
     }
 
+    /// Whether it is about some such requests in this namespace, whatever their objects.
+    #[must_use]
+    pub fn may_concern(&self, attributes: &Attributes, namespace: &Value) -> bool {
+        self.matcher.may_concern(attributes, namespace)
+    }
+
     /// The version in which it wants to see a request's objects; `None` if its rules do not match.
     #[must_use]
     pub fn version<'a>(&self, attributes: &'a Attributes) -> Option<&'a Version> {

@@ -34,6 +34,10 @@ pub(super) fn admit(capacity: &Capacity, admitted_pods: &[AdmittedPod<'_>], need
     if injected::is(Bug::NodeTakesAll) {
         return Answer::Admitted;
     }
+    if needs.needs_containers && capacity.runs_processes() {
+        let message = "Node runs pods as plain processes, which Pod Security forbids".to_owned();
+        return Answer::Refused { reason: "PodSecurity", message };
+    }
     let staying = admitted_pods.iter().filter(|pod| !pod.stopping);
     if let Err((reason, message)) = fits(capacity, staying, needs) {
         return Answer::Refused { reason, message };
@@ -112,6 +116,15 @@ mod tests {
         assert_eq!(reason(&admit(&capacity(), &one(&port), &port)), "NodePorts");
         let full = [AdmittedPod { needs: &none, stopping: false }, AdmittedPod { needs: &none, stopping: false }];
         assert_eq!(reason(&admit(&capacity(), &full, &none)), "OutOfpods");
+    }
+
+    #[test]
+    fn a_pod_under_pod_security_is_never_run_as_a_plain_process() {
+        let pod = json!({"metadata": {"annotations": {"skein.dev/pod-security": "baseline"}}, "spec": {"containers": [{"name": "a"}]}});
+        let Ok(template) = skein_model::objects::pod::PodTemplateSpec::of(&pod) else { panic!("it cannot be read") };
+        let on = |runtime: &str| Capacity { runtime_version: runtime.to_owned(), ..capacity() };
+        assert_eq!(reason(&admit(&on("process://0.4.0"), &[], &template.needs)), "PodSecurity");
+        assert_eq!(reason(&admit(&on("docker://28.5.0"), &[], &template.needs)), "admitted");
     }
 
     #[test]

@@ -1,10 +1,14 @@
 //! Asks webhooks and policies about a request. The rules are in `skein-admission`; `built_in` applies them to built-in kinds.
 //!
-//! Replicated changes and what controllers write do not come by here. The daemon's own requests do, and pass: a restore
+//! Replicated changes and what controllers write do not come by here, so `templates` asks about a workload's pods beforehand.
+//! The daemon's own requests do, and pass: a restore
 //! must not need the webhooks that it is about to bring back.
 
 pub(crate) mod built_in;
 pub(crate) mod configured;
+pub(crate) mod pods;
+pub(crate) mod stored;
+pub(crate) mod templates;
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -176,6 +180,16 @@ fn matching<'a>(hooks: &'a [Hook], attributes: &Attributes) -> Vec<&'a Hook> {
     hooks.iter().filter(|hook| hook.webhook.version(attributes).is_some()).collect()
 }
 
+/// The Namespace that a request is in; null if it is in none.
+async fn namespace_of(shell: &Shell, attributes: &Attributes) -> Result<Arc<Value>, Status> {
+    let name = attributes.namespace.as_str();
+    if name.is_empty() {
+        return Ok(Arc::new(Value::Null));
+    }
+    let found = shell.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.into() });
+    Ok(found.await?.ok_or_else(|| Status::not_found(&NAMESPACES, name))?.value.clone())
+}
+
 /// What all webhooks and policies share of one request.
 struct Run<'a> {
     shell: &'a Shell,
@@ -186,13 +200,7 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     async fn of(shell: &'a Shell, attributes: &'a Attributes, convert: &'a dyn Convert) -> Result<Self, Status> {
-        let mut namespace = Arc::new(Value::Null);
-        if !attributes.namespace.is_empty() {
-            let name = attributes.namespace.as_str();
-            let found = shell.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.into() });
-            namespace = found.await?.ok_or_else(|| Status::not_found(&NAMESPACES, name))?.value.clone();
-        }
-        Ok(Run { shell, attributes, convert, namespace })
+        Ok(Run { shell, attributes, convert, namespace: namespace_of(shell, attributes).await? })
     }
 
     fn request<'r>(&'r self, version: &'r Version, object: &'r Value, old: &'r Value) -> Request<'r> {

@@ -12,7 +12,7 @@ use skein_kube::status::Status;
 use skein_model::ephemeral::{EPHEMERAL_FIELD, stored};
 use skein_model::request::WriteOp;
 
-use super::admit::built_in;
+use super::admit::{built_in, pods};
 use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::Rendered;
 use super::read::{self, object_answer};
@@ -53,9 +53,10 @@ pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
     }
     let (all, mut warnings) = ephemeral_containers(target.resource, &current.value, &new, fields)?;
     warnings.extend(repeated);
+    let mut value = (*current.value).clone();
+    value["spec"]["ephemeralContainers"] = all.clone().into();
+    Box::pin(pods::admit(shell, asked.call, target, Some(&current.value), &mut value)).await?;
     if options.dry_run {
-        let mut value = (*current.value).clone();
-        value["spec"]["ephemeralContainers"] = all.into();
         let object = Rendered { value: Arc::new(value), ..(*current).clone() };
         return Ok(object_answer(shell, target.resource, StatusCode::OK, &object));
     }

@@ -179,6 +179,12 @@ impl Hub {
         self.lock().version_of(object)
     }
 
+    /// Whether this peer has shown an object with that version, and shows a later one now.
+    #[must_use]
+    pub fn has_changed_since(&self, object: &Rendered, version: u64) -> bool {
+        tag_of(version) == self.lock().tag && stamp_of(version) < object.stamp
+    }
+
     /// Notes that a client got a version here, so that it may resume from it here.
     pub fn note_given(&self, client: Client, version: u64) {
         if !has_tag(version) {

@@ -12,6 +12,7 @@ use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
 use skein_kube::status::Status;
 use skein_kube::time::parse_rfc3339;
+use skein_limits::streams::Full;
 
 use super::answer::{Answer, set_content_type, too_many};
 use super::backend::{ApiRef, Backend, LogError, LogRequest, LogStream, Rendered};
@@ -19,7 +20,6 @@ use super::query::Query;
 use super::remote_logs;
 use super::shell::{Call, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
-use super::user_quotas::Full;
 
 mod socket;
 

@@ -168,6 +168,7 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
         facts.lacks_majority = overview.lacks_majority;
         facts.strict_accounts = rights.see_accounts(&overview);
         add_refused_writes(backend, &mut rights, &mut facts).await?;
+        facts.unadmitted = Box::pin(super::admit::stored::unadmitted(shell, |object| rights.see(object))).await?;
         let definitions = catalog::now(shell).await?;
         for kind in &overview.custom_kinds {
             add_unserved(backend, &rights, &definitions.catalog, kind, &mut facts).await?;

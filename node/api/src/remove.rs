@@ -406,7 +406,12 @@ fn allowed(
     if *resource == resource::NAMESPACES && IMMORTAL_NAMESPACES.contains(&name) {
         return Err(Status::forbidden(resource, name, "this namespace may not be deleted"));
     }
-    lock(shell, target, current, options.resource_version.as_deref())
+    // For a write only other writes conflict. But a pod is deleted for its status, which must be the one that its client saw here.
+    let version = options.resource_version.as_deref();
+    if version.and_then(|text| text.parse().ok()).is_some_and(|seen| shell.hub.has_changed_since(current, seen)) {
+        return Err(Status::conflict(resource, name));
+    }
+    lock(shell, target, current, version)
 }
 
 /// An object with finalizers stays readable until the last of them is removed.

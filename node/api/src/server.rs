@@ -18,6 +18,8 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+pub use skein_limits::connections::CONNECTIONS_LIMIT;
+use skein_limits::connections::{ConnectionLimits, ConnectionPermit};
 use skein_model::network::public::is_global;
 use skein_pki::ServerIdentity;
 use skein_pki::client::{ClientCertificate, Subject};
@@ -29,7 +31,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::audit::Audit;
-use super::connection_limits::{ConnectionLimits, ConnectionPermit};
 use super::proxy::aggregated;
 use super::shell::{Origin, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, WriteTimeout};
@@ -39,9 +40,6 @@ use super::{custom, events, services, token_secrets};
 pub const SOCKET_FILE: &str = "skein.sock";
 /// Where the socket is made. The path of a socket must be short: this one is no longer than that of the socket itself.
 const MAKING_DIRECTORY: &str = ".making";
-/// The maximum number of open connections, for authenticated TLS and for the socket each. At the limit, a new TLS
-/// connection evicts another; a new socket connection is closed.
-pub const CONNECTIONS_LIMIT: usize = 2000;
 /// How many requests one HTTP/2 connection may have open at once. A client's watches share one connection.
 const STREAMS_LIMIT: u32 = 500;
 /// The most headers of a request, and their size in bytes.
@@ -136,6 +134,7 @@ pub fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> BoxFuture<
         tasks.spawn(shell.stop.clone().run_until_cancelled_owned(aggregated::follow(shell.clone())));
         tasks.spawn(shell.stop.clone().run_until_cancelled_owned(custom::settle::run(shell.clone())));
         tasks.spawn(shell.stop.clone().run_until_cancelled_owned(token_secrets::follow(shell.clone())));
+        tasks.spawn(shell.stop.clone().run_until_cancelled_owned(super::admit::stored::follow(shell.clone())));
         tasks.close();
         Ok(Server { address, socket, stop, tasks, shell })
     })
@@ -247,6 +246,7 @@ async fn feed(shell: Arc<Shell>) {
                 shell.known.settle();
                 shell.extensions.settle();
                 shell.definitions.settle();
+                shell.verdicts.settle();
             }
             _ = sweep.tick() => events::sweep(&shell, now_ms()).await,
             _ = renew.tick() => if let Err(error) = shell.identity.renew() {

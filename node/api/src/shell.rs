@@ -17,6 +17,8 @@ use skein_gossip::NodeId;
 use skein_gossip::once::LogThrottle;
 use skein_kube::authorize::User;
 use skein_kube::status::Status;
+use skein_limits::connections::ConnectionPermit;
+use skein_limits::streams::{QuotaPermit, UserQuotas};
 use skein_model::request::LOST_STATE;
 use skein_pki::ServerIdentity;
 use skein_pki::client::ClientCertificate;
@@ -30,11 +32,11 @@ use super::access::credential::Credential;
 use super::access::known::Cache;
 use super::access::{self, Caller, authenticate, impersonate, strict};
 use super::admit::configured::{self, Configured};
+use super::admit::stored::Verdicts;
 use super::answer::{self, Answer, too_many};
 use super::audit::entry::HUNG_UP;
 use super::audit::{Audit, Entry};
 use super::backend::Backend;
-use super::connection_limits::ConnectionPermit;
 use super::custom::catalog::{self, Definitions, Previous};
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
@@ -42,7 +44,6 @@ use super::proxy::aggregated::Discovered;
 use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
 use super::usage::kubelet;
-use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
 use super::{admin, admit, health, history, page, proxy, registry, routes};
 use crate::metrics::Metrics;
@@ -108,6 +109,7 @@ pub struct Shell {
     pub is_guarded: AtomicBool,
     pub(super) quota_turns: QuotaLocks,
     pub(super) extensions: Cache<Configured>,
+    pub(super) verdicts: Cache<Verdicts>,
     pub(super) discovered: Discovered,
     pub(super) definitions: Cache<Definitions>,
     pub(super) previous_definitions: Previous,
@@ -231,6 +233,7 @@ impl Shell {
         let extensions = Cache::watching(backend.changes(), configured::matters);
         let definitions = Cache::watching(backend.changes(), catalog::matters);
         Shell {
+            verdicts: Cache::watching(backend.changes(), Verdicts::matters),
             definitions,
             previous_definitions: Previous::default(),
             backend,

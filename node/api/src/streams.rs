@@ -135,26 +135,26 @@ async fn admit(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, part: Subreso
 
 /// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.
 async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wanted: &Wanted) -> Result<(), Status> {
-    let has_user = match wanted {
+    let user = match wanted {
         Wanted::ExecWith { options, .. } if options.builtin && shell.backend.release().await? < FOURTH_RELEASE => {
             return Err(Status::bad_request("builtin needs all nodes upgraded; skein peers shows their versions"));
         }
         // The engine acts as root.
-        Wanted::ExecWith { options, .. } => options.user.is_some() || options.builtin,
-        Wanted::Held { .. } => false,
+        Wanted::ExecWith { options, .. } if options.builtin => Some("root"),
+        Wanted::ExecWith { options, .. } => options.user.as_deref(),
+        Wanted::Held { .. } => None,
         _ => return Ok(()),
     };
     if shell.backend.release().await? < THIRD_RELEASE {
         let why = "user, workdir, env, detach and held need all nodes upgraded; skein peers shows their versions";
         return Err(Status::bad_request(why));
     }
-    if !has_user {
-        return Ok(());
-    }
+    let Some(user) = user else { return Ok(()) };
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or("default");
     let creates =
         Action::Resource { verb: "create", group: "", resource: "pods", subresource: "", namespace, name: "" };
-    super::access::permit(shell, &asked.call.caller.user, &creates).await
+    super::access::permit(shell, &asked.call.caller.user, &creates).await?;
+    super::admit::pods::admit_user(shell, namespace, super::dial::text(&pod["metadata"]["name"]), user).await
 }
 
 /// The protocol that a client's connection upgrades to.

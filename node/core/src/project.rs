@@ -366,6 +366,12 @@ impl Projection {
                 .get_or_init(|| agreed_since_ms(store, FOURTH_RELEASE))
                 .is_some_and(|ms| stored.newest().millis() >= ms)
         };
+        // A Service's slices come and go as its endpoints do. One that returns must not have the version that it had before.
+        let mut of_slices: BTreeMap<&str, u64> = BTreeMap::new();
+        for (object, old) in before.iter().filter(|(object, _)| object.kind.as_str() == endpoints::SLICE_KIND) {
+            let highest = of_slices.entry(&*object.namespace).or_default();
+            *highest = old.as_ref().map_or(0, |old| old.stamp).max(*highest);
+        }
         for (object, old) in before {
             let Some(offer) = self.shown.get_mut(object).and_then(|offers| offers.first_mut()) else { continue };
             let (new, is_only_stored) = (&offer.rendered, offer.rendered.is_only_stored());
@@ -384,6 +390,9 @@ impl Projection {
                     old.stamp
                 }
                 Some(old) => rendered::raised(own, old.stamp),
+                None if new.key.is_none() && object.kind.as_str() == endpoints::SLICE_KIND => {
+                    rendered::raised(own, of_slices.get(&*object.namespace).copied().unwrap_or(0))
+                }
                 None => own,
             };
             Arc::make_mut(&mut offer.rendered).stamp = stamp;

@@ -228,7 +228,14 @@ fn write(change: PastChange, edits: Vec<FieldEdit>) -> Write {
 /// Whether users write a field, and see it in a manifest.
 pub(crate) fn is_shown(path: &str) -> bool {
     let is_status = path.strip_prefix("status").is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
-    !(path.starts_with(NOTE_PREFIX) || is_status || path.starts_with("metadata.deletion") || path == "metadata")
+    // The API writes it anew for whichever template an undo brings back.
+    let is_admission =
+        path.starts_with("metadata.annotations") && path.contains(skein_model::objects::admitted::ANNOTATION);
+    !(is_admission
+        || path.starts_with(NOTE_PREFIX)
+        || is_status
+        || path.starts_with("metadata.deletion")
+        || path == "metadata")
 }
 
 pub(crate) fn is_owner_reference(path: &str) -> bool {

@@ -18,7 +18,8 @@ const MAX_LOST: usize = 4;
 /// The longest reported excerpt of a value, in characters.
 const MAX_VALUE_CHARS: usize = 100;
 /// Annotations that tools, not users, maintain.
-const FOR_TOOLS: [&str; 3] = [
+const FOR_TOOLS: [&str; 4] = [
+    crate::objects::admitted::ANNOTATION,
     "kubectl.kubernetes.io/last-applied-configuration",
     "kubectl.kubernetes.io/restartedAt",
     "deployment.kubernetes.io/revision",

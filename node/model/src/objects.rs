@@ -4,6 +4,7 @@
 //! invalid object.
 
 pub mod account;
+pub mod admitted;
 pub mod affinity;
 pub mod autoscaler;
 pub mod budget;

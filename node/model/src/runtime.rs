@@ -587,3 +587,11 @@ pub struct Capacity {
     /// Kubernetes' name for the architecture: `amd64`, `arm64`.
     pub architecture: String,
 }
+
+impl Capacity {
+    /// Whether pods run as plain processes of the host.
+    #[must_use]
+    pub fn runs_processes(&self) -> bool {
+        self.runtime_version.starts_with("process://")
+    }
+}

@@ -1,6 +1,7 @@
 //! Is all well, and if not, what to do: the answer of `/skein/v1/status`, made from the objects that a user may see.
 
 mod accounts;
+mod admission;
 mod backups;
 mod checkup;
 mod custom;
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::accounts::StrictAccount;
+pub use self::admission::Unadmitted;
 pub use self::backups::Backups;
 pub use self::checkup::{
     AddressState, Checkup, ClockOffset, ClosedPort, DeadEnd, DeadServer, Fill, SecondFolder, SetAside,
@@ -94,6 +96,8 @@ pub struct Facts {
     pub strict_accounts: Vec<StrictAccount>,
     /// Whether the machine that answers refuses them now.
     pub lacks_majority: bool,
+    /// The workloads and pods that await admission, or would be refused now.
+    pub unadmitted: Vec<Unadmitted>,
 }
 
 impl Facts {
@@ -285,6 +289,7 @@ impl Status {
         let volumes = troubles::volumes(&facts);
         others.extend(troubles::of_others(&facts, &volumes));
         others.extend(accounts::troubles(&facts, &machines));
+        others.extend(admission::troubles(&facts));
         others.extend(custom::troubles(&facts));
         others.extend(visitors::troubles(&facts));
         others.extend(facts.backups.as_ref().and_then(|backups| backups.trouble(facts.now_ms)));

@@ -34,7 +34,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 CONTROLLERS = ("garbagecollector,namespace,serviceaccount,serviceaccount-token,root-ca-cert-publisher,"
                "clusterrole-aggregation,deployment,replicaset,statefulset")
 # Where skein differs by design. README.md says why.
-EXPECTED = {"builtin_admission/pod_of_a_deployment_is_mutated", "builtin_objects/condition_on_a_pod"}
+EXPECTED = {"builtin_objects/condition_on_a_pod"}
 
 
 def from_kubeconfig(file: pathlib.Path, scratch: pathlib.Path) -> Server:

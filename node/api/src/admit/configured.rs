@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skein_admission::{Binding, GROUP, Policy, Webhook, check, is_active};
+use skein_admission::{Attributes, Binding, GROUP, Policy, Webhook, check, is_active};
 use skein_crdt_state::Kind;
 use skein_kube::resource::{
     self, API_SERVICES, MUTATING_WEBHOOK_CONFIGURATIONS, Resource, VALIDATING_WEBHOOK_CONFIGURATIONS,
@@ -44,6 +44,16 @@ pub(super) struct Hook {
 impl Configured {
     pub(super) fn admits(&self) -> bool {
         !(self.mutating.is_empty() && self.validating.is_empty() && self.policies.is_empty())
+    }
+
+    /// Whether any of them is about such requests in this namespace, whatever their objects.
+    pub(super) fn may_concern(&self, attributes: &Attributes, namespace: &Value) -> bool {
+        let is_bound = |bindings: &[Binding]| bindings.iter().any(|binding| binding.may_concern(attributes, namespace));
+        self.mutating.iter().chain(&self.validating).any(|hook| hook.webhook.may_concern(attributes, namespace))
+            || self
+                .policies
+                .iter()
+                .any(|(policy, bindings)| policy.may_concern(attributes, namespace) && is_bound(bindings))
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::broadcast::error::TryRecvError;
 use super::submit::{edits, random_bytes, send_as};
 use super::{Change, preview};
 use crate::access::{escalate, pod_account, strict};
-use crate::admit::{built_in, configured};
+use crate::admit::{built_in, configured, pods, templates};
 use crate::answer::{Answer, add_warnings, json_answer};
 use crate::backend::{ApiRef, Authored, ProjectedChange, Rendered};
 use crate::read::{self, object_answer};
@@ -101,6 +101,8 @@ pub async fn create_prepared(
     limits::admit(shell, &target, None, &mut prepared.object).await?;
     prepared.warnings.extend(configured::admit(shell, asked.call, &target, None, &mut prepared.object).await?);
     // Before the turn at the quotas, which a webhook that hangs must not hold.
+    Box::pin(pods::admit(shell, asked.call, &target, None, &mut prepared.object)).await?;
+    Box::pin(templates::admit(shell, asked.call, &target, None, &mut prepared.object, prepared.dry_run)).await?;
     Box::pin(built_in::validate(shell, asked, &target, None, &prepared.object)).await?;
     let _turn = quotas::admit(shell, &target, None, &prepared.object).await?;
     prepared.warnings.extend(services::admit(shell, &target, None, &mut prepared.object).await?);

@@ -14,7 +14,7 @@ use skein_model::request::WriteOp;
 use super::submit::{edits, send_as};
 use super::{Change, pod, preview, taints};
 use crate::access::{escalate, strict};
-use crate::admit::{built_in, configured};
+use crate::admit::{built_in, configured, pods, templates};
 use crate::answer::{Answer, add_warnings};
 use crate::backend::Rendered;
 use crate::read::{self, object_answer};
@@ -64,6 +64,7 @@ pub async fn update(
             .map(str::to_owned),
     );
     escalate::may_store(shell, &asked.call.caller.user, target, Some(&current.value), &new).await?;
+    Box::pin(pods::admit(shell, asked.call, target, Some(&current.value), &mut new)).await?;
     if pod::lacks_document(target, current) {
         Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
         let prepared = Prepared { object: new, warnings, ..prepared };
@@ -84,6 +85,7 @@ pub async fn update(
     limits::admit(shell, target, Some(current), &mut new).await?;
     warnings.extend(configured::admit(shell, asked.call, target, Some(&*current.value), &mut new).await?);
     // Before the turn at the quotas, which a webhook that hangs must not hold.
+    Box::pin(templates::admit(shell, asked.call, target, Some(&current.value), &mut new, dry_run)).await?;
     Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
     let _turn = quotas::admit(shell, target, Some(current), &new).await?;
     warnings.extend(services::admit(shell, target, Some(current), &mut new).await?);

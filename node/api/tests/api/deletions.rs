@@ -153,3 +153,17 @@ async fn an_eviction_waits_for_the_budget_of_its_pod_and_is_noted_there() {
     world.fake.put("PodDisruptionBudget.policy", "default", "also", &budget(1));
     assert_eq!(evict("b").send().await.status.as_u16(), 500, "two budgets");
 }
+
+#[tokio::test]
+async fn a_pod_is_not_deleted_for_a_status_that_it_no_longer_has() {
+    let (world, path) = (World::new().await, "/api/v1/namespaces/default/pods/a");
+    let pod = world.fake.put("Pod", "default", "a", &json!({"spec": {"containers": [{"name": "web", "image": "i"}]}}));
+    let as_seen = async || {
+        let version = world.request("GET", path).send().await.json()["metadata"]["resourceVersion"].take();
+        json!({"preconditions": {"resourceVersion": version}})
+    };
+    let stale = as_seen().await;
+    world.fake.report(&pod, &json!({"phase": "Running"}));
+    assert_eq!(world.request("DELETE", path).json(&stale).send().await.status, 409);
+    assert_eq!(world.request("DELETE", path).json(&as_seen().await).send().await.status, 200);
+}

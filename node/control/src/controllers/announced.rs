@@ -21,6 +21,7 @@ pub(super) struct ReportedConditions {
     nodes: BTreeMap<NodeId, bool>,
     unschedulable: BTreeMap<ObjectKey, String>,
     complaints: BTreeMap<ObjectKey, String>,
+    failed_creates: BTreeMap<ObjectKey, String>,
 }
 
 impl ReportedConditions {
@@ -58,6 +59,20 @@ impl ReportedConditions {
         } else if self.complaints.get(about).is_none_or(|previous| previous != message) {
             self.complaints.insert(about.clone(), message.to_owned());
             builder.event(about, true, reason, message.to_owned(), source);
+        }
+    }
+
+    /// Emits an event when a workload cannot make a pod for a new reason.
+    pub(super) fn failed_create(
+        &mut self,
+        builder: &mut PlanBuilder<'_>,
+        about: &ObjectKey,
+        why: Option<String>,
+        source: &str,
+    ) {
+        let Some(why) = why else { return drop(self.failed_creates.remove(about)) };
+        if self.failed_creates.insert(about.clone(), why.clone()).as_ref() != Some(&why) {
+            builder.event(about, true, "FailedCreate", format!("Error creating: {why}"), source);
         }
     }
 
@@ -113,6 +128,7 @@ impl ReportedConditions {
     /// Drops entries of deleted objects.
     pub(super) fn sweep(&mut self, view: &View) {
         self.complaints.retain(|key, _| view.workload(key).is_some());
+        self.failed_creates.retain(|key, _| view.workload(key).is_some());
     }
 }
 

@@ -67,6 +67,8 @@ pub(super) struct PlanBuilder<'v> {
     pub(super) objects: Vec<Step>,
     /// Objects to delete.
     pub(super) ending: BTreeSet<ObjectKey>,
+    /// What is left of the quotas after the pods that are planned so far.
+    pub(super) quotas: Quotas<'v>,
     /// Pods to place, the most important first.
     pub(super) pending_pods: Vec<PendingPod<'v>>,
     /// Pods whose slots are deleted or refilled.
@@ -89,6 +91,7 @@ impl<'v> PlanBuilder<'v> {
             view,
             objects: Vec::new(),
             ending: BTreeSet::new(),
+            quotas: Quotas::new(view),
             pending_pods: Vec::new(),
             leaving: Vec::new(),
             new_slots: 0,
@@ -211,7 +214,8 @@ impl<'v> PlanBuilder<'v> {
             self.pending_pods
                 .sort_by_key(|pending_pod| Reverse(self.view.policies.priorities.of_pod(pending_pod.needs).value));
             let room = Room::new(self.view, self.leaving);
-            unschedulable = place_all(&mut plan, self.view, room, volumes, &self.pending_pods, &mut self.events);
+            unschedulable =
+                place_all(&mut plan, self.view, room, volumes, self.quotas, &self.pending_pods, &mut self.events);
         }
         // Children are deleted with their owner anyway, but listing them costs only one write each.
         plan.items.extend(self.ending.into_iter().map(|key| Step::Delete { key }));
@@ -234,11 +238,12 @@ fn place_all(
     view: &View,
     mut room: Room<'_>,
     mut volumes: Volumes<'_>,
+    mut quotas: Quotas<'_>,
     pending_pods: &[PendingPod<'_>],
     events: &mut Vec<Event>,
 ) -> Vec<Step> {
     let (mut unschedulable, mut bytes) = (Vec::new(), 0);
-    let (mut quotas, mut preemptions) = (Quotas::new(view), 0);
+    let mut preemptions = 0;
     for pending_pod in pending_pods {
         let (name, place, slot) = match &pending_pod.target {
             Target::NewSlot(name) => (name.to_string(), name.name(), None),

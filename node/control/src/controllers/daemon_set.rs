@@ -1,7 +1,11 @@
 //! DaemonSets. Each node starts its own pod without coordination: it writes a slot named by its id under the newest revision it knows. The
 //! leader maintains revisions and rolls slots to a new one, a few at a time.
+//!
+//! Under a ResourceQuota the nodes would each take its last room at once. There the leader writes their slots, empty, for as many as fit,
+//! and each node fills its own.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
@@ -9,6 +13,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_model::objects::daemon::{DaemonSetSpec, runs_on};
 use skein_model::objects::spec::Spec;
 use skein_model::objects::{DAEMON_SET_KIND, REVISION_KIND};
+use skein_model::release::FOURTH_RELEASE;
 use skein_model::slot::{Placement, SLOT_KIND, place};
 
 use super::Step;
@@ -25,6 +30,9 @@ mod own;
 mod status;
 
 pub use own::{Host, own_pod};
+
+/// How often a DaemonSet that waits for a quota is looked at. Nothing of its own changes when there is room.
+const QUOTA_RETRY: Duration = Duration::from_secs(5);
 
 /// DaemonSets.
 pub(super) static KIND: WorkloadKind = WorkloadKind {
@@ -78,8 +86,48 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
     if !spec.common.is_on_delete {
         update(builder, workload, spec, latest, &nodes);
     }
+    let refusal = grant_slots(builder, workload, spec, latest, &nodes);
+    announced.failed_create(builder, &workload.key, refusal, KIND.controller);
     let count = usize::from(injected::is(Bug::SlotWithoutNode));
     new_slots(builder, &workload.key, latest.key, None, latest.needs, None, count);
+}
+
+/// Whether the leader writes the slots of a DaemonSet, since a quota counts them.
+fn is_under_quota(view: &View, workload: &WorkloadView) -> bool {
+    view.release.number >= FOURTH_RELEASE
+        && workload.key.namespace().is_some_and(|namespace| view.policies.quotas.contains_key(namespace))
+}
+
+/// Under a quota, writes the slots of the nodes that have none. Returns why one of them gets none.
+fn grant_slots(
+    builder: &mut PlanBuilder<'_>,
+    workload: &WorkloadView,
+    spec: &DaemonSetSpec,
+    latest: Revision<'_>,
+    nodes: &BTreeMap<NodeId, OnNode<'_>>,
+) -> Option<String> {
+    let view = builder.view;
+    if !is_under_quota(view, workload) {
+        return None;
+    }
+    for node in without_slot(view, spec, nodes) {
+        if let Err(refusal) = charge(builder, workload, latest) {
+            return Some(refusal);
+        }
+        let name = latest.key.name_of_child(&Kind::new(SLOT_KIND), &node.id.to_string());
+        builder.objects.push(Step::Create { name, edits: vec![place(&Placement::default())] });
+    }
+    None
+}
+
+/// Counts one more pod against the quotas, if it fits.
+fn charge(builder: &mut PlanBuilder<'_>, workload: &WorkloadView, revision: Revision<'_>) -> Result<(), String> {
+    if let Some(refusal) = builder.quotas.refusal(&workload.key, revision.needs) {
+        builder.requeue_at(builder.view.now.mono + QUOTA_RETRY);
+        return Err(refusal);
+    }
+    builder.quotas.add(&workload.key, revision.needs);
+    Ok(())
 }
 
 /// Rolls nodes to the current revision. Lost nodes do not block the rollout and follow when they return.
@@ -97,7 +145,8 @@ fn update<'v>(
     let here: Vec<(&NodeId, &OnNode<'v>)> = nodes.iter().filter(|(node, _)| !view.is_lost(node)).collect();
     let new_serves = |on: &OnNode<'_>| on.new.is_some_and(|slot| serves(view, slot));
     let old_serves = |on: &OnNode<'_>| on.old.iter().any(|(_, slot)| serves(view, slot));
-    let (mut missing, mut surging) = (without_slot(view, spec, nodes), 0);
+    let mut missing = u32::try_from(without_slot(view, spec, nodes).count()).unwrap_or(u32::MAX);
+    let mut surging = 0;
     let all = u32::try_from(nodes.len()).unwrap_or(u32::MAX).saturating_add(missing);
     let (most_missing, most_surging) = spec.bounds(all);
     for (_, on) in &here {
@@ -108,7 +157,7 @@ fn update<'v>(
     for (node, on) in here.iter().filter(|(_, on)| !on.old.is_empty()) {
         let is_replaced = new_serves(on) || !old_serves(on);
         if !is_replaced && most_surging > 0 {
-            if on.new.is_none() && surging < most_surging {
+            if on.new.is_none() && surging < most_surging && charge(builder, workload, latest).is_ok() {
                 surging += 1;
                 let name = latest.key.name_of_child(&Kind::new(SLOT_KIND), &node.to_string());
                 let edits = vec![place(&Placement { node: Some(**node), ..Placement::default() })];
@@ -128,14 +177,18 @@ fn update<'v>(
     }
 }
 
-/// How many reachable nodes should run a pod but have no slot yet.
-fn without_slot(view: &View, spec: &DaemonSetSpec, nodes: &BTreeMap<NodeId, OnNode<'_>>) -> u32 {
-    let begins = |node: &&NodeView| {
+/// The reachable nodes that should run a pod but have no slot yet.
+fn without_slot<'a>(
+    view: &'a View,
+    spec: &'a DaemonSetSpec,
+    nodes: &'a BTreeMap<NodeId, OnNode<'_>>,
+) -> impl Iterator<Item = &'a NodeView> {
+    let begins = move |node: &&NodeView| {
         let taints = node.taints.iter().map(|(taint, _)| taint);
         let is_here = !node.lost && !node.observes && !nodes.contains_key(&node.id);
         is_here && runs_on(&spec.common.template.needs, &node.name, &node.labels, taints, false)
     };
-    u32::try_from(view.nodes.values().filter(begins).count()).unwrap_or(u32::MAX)
+    view.nodes.values().filter(begins)
 }
 
 /// Requeues for when a ready pod reaches `minReadySeconds`.

@@ -105,14 +105,13 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
         builder.ending.extend(deployment.replica_sets.iter().map(|set| set.key.clone()));
         return;
     }
-    let valid = spec.selector.matches(&spec.template.labels);
-    let complaint = if valid {
-        ""
-    } else {
-        "the selector does not match the template's labels: the last valid template stays in force"
-    };
-    announced.warn_once(builder, deployment.key, "InvalidTemplate", complaint, SOURCE);
+    let fault = spec.template.fault(&spec.selector);
+    let valid = fault.is_none();
+    announced.warn_once(builder, deployment.key, "InvalidTemplate", &history::complaint(fault), SOURCE);
     let current = deployment.replica_sets.iter().find(|set| set.key == *deployment.current);
+    if history::ends_outdated(builder, current, &spec.template) {
+        return;
+    }
     if current.is_none() && valid && !spec.paused {
         replica_set::create(builder, deployment);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skein_crdt_state::{ObjectKey, path};
+use skein_model::objects::template::PodTemplate;
 use skein_model::objects::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 
 use super::Step;
@@ -47,6 +48,24 @@ pub(super) fn reconcile(builder: &mut PlanBuilder<'_>, history: History<'_>, cur
     old.sort_by_key(|set| (revisions.get(&set.key), &set.key));
     let surplus = old.len().saturating_sub(limit);
     builder.ending.extend(old.iter().take(surplus).map(|set| set.key.clone()));
+}
+
+/// The event's message for a template with this fault; empty without one.
+pub(super) fn complaint(fault: Option<&str>) -> String {
+    fault.map_or_else(String::new, |fault| format!("{fault}: the last valid template stays in force"))
+}
+
+/// Deletes an empty revision of a template that has since been admitted with another outcome, as on the way back to it. The next plan
+/// makes it anew. Returns whether it does.
+pub(super) fn ends_outdated(
+    builder: &mut PlanBuilder<'_>,
+    current: Option<&PodSetView>,
+    template: &PodTemplate,
+) -> bool {
+    let is_outdated = |set: &&PodSetView| set.slots.is_empty() && set.spec.template.record != template.record;
+    let Some(set) = current.filter(is_outdated).filter(|_| !template.awaits_admission) else { return false };
+    builder.ending.insert(set.key.clone());
+    true
 }
 
 /// The next revision number.

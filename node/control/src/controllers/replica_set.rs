@@ -44,9 +44,10 @@ pub(super) fn reconcile<'v>(
         }
         return;
     }
-    let valid = set.spec.selector.matches(&set.spec.template.labels);
-    let complaint = if valid { "" } else { "the selector does not match the template's labels: no pods are made" };
-    announced.warn_once(builder, &set.key, "InvalidTemplate", complaint, workload.kind.controller);
+    let fault = set.spec.template.fault(&set.spec.selector);
+    let valid = fault.is_none();
+    let complaint = fault.map_or_else(String::new, |fault| format!("{fault}: no pods are made"));
+    announced.warn_once(builder, &set.key, "InvalidTemplate", &complaint, workload.kind.controller);
     let wanted = set.spec.replicas as usize;
     for slot in set.slots.iter().rev().take(set.slots.len().saturating_sub(wanted)) {
         builder.end_slot(slot, set, &set.key);

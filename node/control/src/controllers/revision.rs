@@ -34,14 +34,19 @@ pub(super) fn in_force<'v>(
     workload: &'v WorkloadView,
     spec: &'v RevisionedSpec,
 ) -> Option<Revision<'v>> {
-    let valid = spec.selector.matches(&spec.template.labels);
-    let complaint = if valid {
-        ""
-    } else {
-        "the selector does not match the template's labels: the last valid template stays in force"
-    };
-    announced.warn_once(builder, &workload.key, "InvalidTemplate", complaint, workload.kind.controller);
+    let fault = spec.template.fault(&spec.selector);
+    let valid = fault.is_none();
+    announced.warn_once(
+        builder,
+        &workload.key,
+        "InvalidTemplate",
+        &history::complaint(fault),
+        workload.kind.controller,
+    );
     let current = workload.sets.iter().find(|set| set.key == workload.current);
+    if history::ends_outdated(builder, current, &spec.template) {
+        return None;
+    }
     if current.is_none() && valid {
         create(builder, workload, spec);
     }

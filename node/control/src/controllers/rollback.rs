@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use skein_crdt_state::layout::{self, NOTE_PREFIX};
 use skein_crdt_state::{Edit, LeafPath, ObjectKey, ObjectState, Scalar, Store};
-use skein_model::objects::template::TEMPLATE_HASH_LABEL;
+use skein_model::objects::template::{TEMPLATE_HASH_LABEL, is_of_template};
 use skein_model::objects::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 use skein_model::objects::{DAEMON_SET_KIND, JOB_KIND};
 use skein_model::release::THIRD_RELEASE;
@@ -288,7 +288,8 @@ fn note_path(name: &str) -> String {
 fn template_leaves(object: &ObjectState) -> BTreeMap<LeafPath, Scalar> {
     let (cause, mut added) = (annotation(CHANGE_CAUSE_ANNOTATION), "spec.template.metadata.labels".to_owned());
     skein_crdt_state::path::push_field(&mut added, TEMPLATE_HASH_LABEL);
-    let belongs = |path: &str| path == cause || (path.starts_with("spec.template") && path != added);
+    let is_of_template = is_of_template();
+    let belongs = |path: &str| path == cause || (is_of_template(path) && path != added);
     let leaves = object.leaves().iter().filter(|(path, _)| belongs(path));
     leaves.map(|(path, leaf)| (path.clone(), leaf.value.clone())).collect()
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod admitted;
 mod adoption;
 mod affinity;
 mod copies;

@@ -22,6 +22,8 @@ pub enum Refusal<'a> {
     Observes,
     /// Its release lacks this feature of the pod.
     Outdated(&'a str),
+    /// It runs pods as plain processes, which the pod's namespace forbids.
+    NoContainers,
     /// The pod names another node.
     NodeName,
     /// People want no new pods there.
@@ -92,6 +94,9 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     }
     if let Some(feature) = needs.fourth_feature.filter(|_| node.is_before_fourth) {
         return Some(Refusal::Outdated(feature));
+    }
+    if needs.needs_containers && node.capacity.runs_processes() {
+        return Some(Refusal::NoContainers);
     }
     if !needs.node_name.is_empty() {
         // As in Kubernetes, `nodeName` bypasses scheduling. The node still runs its own admission.

@@ -91,6 +91,7 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
         Refusal::Observes => "it is an observer, which runs no pods".to_owned(),
         Refusal::Outdated(feature) => format!("its release of skein has no {feature}; upgrade it"),
         Refusal::CannotMount(protocol) => format!("it cannot mount {protocol}, which needs {}", protocol.needs()),
+        Refusal::NoContainers => "it runs pods as plain processes, which Pod Security forbids".to_owned(),
         Refusal::NodeName => format!("the pod asks for node {}", needs.node_name),
         Refusal::Unschedulable => "it is cordoned".to_owned(),
         Refusal::NodeSelector => {
@@ -145,6 +146,7 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::Observes => "node(s) were observers".to_owned(),
         Refusal::Outdated(_) => "node(s) ran an earlier release of skein".to_owned(),
         Refusal::CannotMount(protocol) => format!("node(s) could not mount {protocol}"),
+        Refusal::NoContainers => "node(s) ran pods as plain processes, which Pod Security forbids".to_owned(),
         Refusal::NodeName => "node(s) didn't match the requested node name".to_owned(),
         Refusal::Unschedulable => "node(s) were unschedulable".to_owned(),
         Refusal::NodeSelector | Refusal::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),

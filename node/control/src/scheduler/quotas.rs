@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use skein_crdt_state::{Edit, ObjectKey};
-use skein_model::objects::POD_KIND;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::quantity::Quantity;
 use skein_model::objects::quota::{Charge, Quota};
+use skein_model::objects::{DAEMON_SET_KIND, POD_KIND};
 
 use super::uses_resources;
 use crate::view::View;
@@ -50,8 +50,10 @@ impl<'v> Quotas<'v> {
 
 fn with_pods(view: &View, namespace: &str, mut quotas: Vec<Quota>) -> Vec<Quota> {
     let workloads = view.workloads.iter().filter(|workload| workload.key.namespace() == Some(namespace));
-    for set in workloads.flat_map(|workload| &workload.sets) {
-        let pods = set.slots.iter().filter(|slot| slot.pod.is_some() && !slot.has_ended()).count();
+    for (workload, set) in workloads.flat_map(|workload| workload.sets.iter().map(move |set| (workload, set))) {
+        // A node fills its slot of a DaemonSet, also again, without asking.
+        let is_daemon = workload.kind.name == DAEMON_SET_KIND;
+        let pods = set.slots.iter().filter(|slot| is_daemon || (slot.pod.is_some() && !slot.has_ended())).count();
         count(&mut quotas, &Charge::of_pod(&set.spec.template.needs), i64::try_from(pods).unwrap_or(i64::MAX));
     }
     for solo in view.pods.iter().filter(|solo| solo.key.namespace() == Some(namespace)) {

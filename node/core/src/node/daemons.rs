@@ -7,6 +7,7 @@ use skein_control::controllers::{Host, Step, own_pod};
 use skein_crdt_state::{Kind, ObjectKey, StoreChange};
 use skein_gossip::Now;
 use skein_model::objects::needs::text_map;
+use skein_model::objects::quota::QUOTA_KIND;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::{DAEMON_SET_KIND, NODE_KIND, REVISION_KIND};
 use skein_model::slot::SLOT_KIND;
@@ -22,7 +23,7 @@ impl Node {
         let own = self.me.to_string();
         changes.iter().any(|change| match change {
             StoreChange::Object(key) => match key.kind().as_str() {
-                DAEMON_SET_KIND | REVISION_KIND | NODE_KIND | release::KIND => true,
+                DAEMON_SET_KIND | REVISION_KIND | NODE_KIND | QUOTA_KIND | release::KIND => true,
                 SLOT_KIND => key.name() == own,
                 _ => false,
             },
@@ -41,7 +42,14 @@ impl Node {
             return;
         }
         let (name, labels, taints) = self.own_traits();
-        let host = Host { id: self.me, name: &name, labels: &labels, taints: &taints, wall_ms: now.wall_ms };
+        let host = Host {
+            id: self.me,
+            name: &name,
+            labels: &labels,
+            taints: &taints,
+            wall_ms: now.wall_ms,
+            release: self.release(),
+        };
         let (mut steps, mut next_ms) = (Vec::new(), None);
         for workload in self.store.live(&kind) {
             let is_busy = self.agent.has_pods_within(workload.key());

@@ -11,6 +11,7 @@ use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, StoreChange, Write
 use skein_gossip::{NodeId, Now};
 use skein_model::ephemeral;
 use skein_model::objects::account::{self, DEFAULT_ACCOUNT};
+use skein_model::objects::admitted;
 use skein_model::objects::needs::text_map;
 use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, RestartPolicy, readiness};
@@ -370,7 +371,12 @@ impl Node {
             return parsed.template;
         }
         let json = maker.to_json();
-        let mut json = if is_owned { json.pointer("/spec/template").ok_or_else(missing)?.clone() } else { json };
+        let mut json = if is_owned {
+            json.pointer("/spec/template").ok_or_else(missing)?;
+            admitted::pod_template(&json).ok_or_else(|| PodSpecError(admitted::NOT_ADMITTED.into()))?
+        } else {
+            json
+        };
         if differs {
             complete_template(&self.store, slot.key(), &mut json);
         }

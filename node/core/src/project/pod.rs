@@ -9,6 +9,7 @@ use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store, WriteId};
 use skein_gossip::NodeId;
 use skein_model::ephemeral;
 use skein_model::objects::account;
+use skein_model::objects::admitted;
 use skein_model::objects::pod::readiness;
 use skein_model::rendered::{controller, time};
 use skein_model::request::grace;
@@ -42,7 +43,8 @@ pub(super) struct Template {
 impl Template {
     pub(super) fn of_pod_set(object: &ObjectState) -> Self {
         let json = object.to_json();
-        let mut template = json.pointer("/spec/template").map(Template::of).unwrap_or_default();
+        let mut template =
+            json.pointer("/spec/template").map(|_| Template::of(&admitted::shown_template(&json))).unwrap_or_default();
         if let Some(hash) = json.pointer("/metadata/labels").and_then(|labels| labels.get(TEMPLATE_HASH_LABEL)) {
             template.labels.insert(TEMPLATE_HASH_LABEL.into(), hash.clone());
         }

@@ -39,7 +39,7 @@ pub struct PodFacts {
     pub hostname: String,
     /// `subdomain`: the headless Service whose names it is among.
     pub subdomain: String,
-    /// Whether it serves and its node is there.
+    /// Whether it serves and its node is there. One that terminates does until a container of it ends.
     pub ready: bool,
     /// Whether it is terminating.
     pub terminating: bool,
@@ -117,6 +117,11 @@ impl PodFacts {
             let name = port["name"].as_str().filter(|name| !name.is_empty())?;
             Some((name.to_owned(), protocol(&port["protocol"]), number(&port["containerPort"])?))
         });
+        let terminating = metadata["deletionTimestamp"].is_string();
+        let statuses = &status["containerStatuses"];
+        let still_answers = statuses[0].is_object()
+            && elements(statuses).all(|container| container["ready"] == true)
+            && status["reason"] != "NodeLost";
         Some(PodFacts {
             address: status["podIP"].as_str()?.parse().ok()?,
             node: spec["nodeName"].as_str().unwrap_or_default().into(),
@@ -125,8 +130,8 @@ impl PodFacts {
             ports: named.collect(),
             hostname: text("hostname"),
             subdomain: text("subdomain"),
-            ready: own.is_some_and(|condition| condition["status"] == "True"),
-            terminating: metadata["deletionTimestamp"].is_string(),
+            ready: own.is_some_and(|condition| condition["status"] == "True") || (terminating && still_answers),
+            terminating,
             host_network: spec["hostNetwork"] == true,
         })
     }

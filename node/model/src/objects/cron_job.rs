@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, Hlc, LeafPath, ObjectKey, ObjectState, Scalar};
 
+use super::admitted;
 use super::partition::PartitionPolicy;
 use super::schedule::{Schedule, ScheduleError};
 use super::spec::WorkloadSpec;
@@ -154,6 +155,10 @@ fn job_leaves(state: &ObjectState) -> BTreeMap<LeafPath, Scalar> {
     let mut leaves: BTreeMap<LeafPath, Scalar> = copied.collect();
     // An empty map is a leaf of its own, which must be removed when entries are added.
     leaves.remove(ANNOTATIONS);
+    // The Job's pods were admitted with the CronJob, whatever its template says of that.
+    let record = admitted::leaf();
+    leaves.remove(record.as_str());
+    leaves.extend(state.get(&record).map(|value| (record.as_str().into(), value.clone())));
     let has = |field: &str| leaves.keys().any(|path| is_within(path, field));
     let mut own = vec![
         ("spec.backoffLimit", Scalar::Int(if has("spec.backoffLimitPerIndex") { i32::MAX.into() } else { 6 })),

@@ -205,7 +205,7 @@ impl JobSpec {
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
         let json = state.to_json();
-        let template = PodTemplate::of(json.pointer("/spec/template").unwrap_or(&Value::Null), state.key());
+        let template = PodTemplate::of(&json, state.key());
         let annotations = text_map(json.pointer("/metadata/annotations"));
         let count = |field: &str, most: u32| {
             let value = number(state, &format!("spec.{field}"))?;

@@ -9,6 +9,7 @@ use skein_values::json::elements;
 use skein_values::shares::{Protocol, Share};
 use skein_values::{dns, engine, start_after};
 
+use super::admitted::LEVEL_ANNOTATION;
 use super::affinity::NodeAffinity;
 use super::data::keeps_data;
 use super::inter_pod::InterPod;
@@ -74,6 +75,8 @@ pub struct PodNeeds {
     pub has_empty_dir: bool,
     /// Whether it has the network of its machine.
     pub host_network: bool,
+    /// Whether it was admitted under Pod Security, which a plain process would escape. It follows from the pod's annotations.
+    pub needs_containers: bool,
     /// The claims whose volumes it uses.
     pub volume_claims: Vec<String>,
     /// Inter-pod constraints and labels. Only [`PodNeeds::of_pod`] fills this in.
@@ -100,6 +103,7 @@ impl PodNeeds {
         // A deleted pod that only waits for finalizers will never run.
         needs.never_preempts |= pod["metadata"]["deletionTimestamp"].is_string();
         needs.third_feature = third_feature(pod);
+        needs.needs_containers = pod["metadata"]["annotations"][LEVEL_ANNOTATION].is_string();
         needs
     }
 

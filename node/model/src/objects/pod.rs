@@ -76,6 +76,7 @@ impl PodTemplateSpec {
     pub fn of(template: &Value) -> Result<Self, PodSpecError> {
         let mut read = PodTemplateSpec::deserialize(template).map_err(|error| PodSpecError(error.to_string()))?;
         read.needs = template.get("spec").map(PodNeeds::of).unwrap_or_default();
+        read.needs.needs_containers = read.metadata.annotations.contains_key(super::admitted::LEVEL_ANNOTATION);
         read.sources = named::sources(&read.spec);
         annotated::read(&mut read)?;
         match read.spec.containers.as_slice() {

@@ -8,7 +8,7 @@ use skein_gossip::NodeId;
 
 use super::needs::text_map;
 use super::partition::PartitionPolicy;
-use super::template::{PodTemplate, template_hash};
+use super::template::{PodTemplate, is_of_template, template_hash};
 use super::terminating::is_in_foreground_deletion;
 use super::workload::{
     CHANGE_CAUSE_ANNOTATION, IntOrPercent, Selector, data_nodes, min_ready_seconds, policy_or, revision_history_limit,
@@ -49,12 +49,13 @@ impl RevisionedSpec {
     pub fn of(state: &ObjectState, unnamed: PartitionPolicy) -> Self {
         let json = state.to_json();
         let template_json = json.pointer("/spec/template").unwrap_or(&Value::Null);
-        let mut template = PodTemplate::of(template_json, state.key());
+        let mut template = PodTemplate::of(&json, state.key());
         let template_hash = template_hash(template_json);
         // The first pods of a template are placed in the plan that makes its revision.
         template.add_revision_labels(state.key(), &format!("{}-{template_hash}", state.key().name()));
         let annotations = text_map(json.pointer("/metadata/annotations"));
-        let of_template = state.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
+        let is_of_template = is_of_template();
+        let of_template = state.leaves().iter().filter(|(path, _)| is_of_template(path));
         RevisionedSpec {
             selector: json.pointer("/spec/selector").map(Selector::of).unwrap_or_default(),
             template_hash,

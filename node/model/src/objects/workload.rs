@@ -12,7 +12,7 @@ use super::needs::text_map;
 use super::owner::Ownership;
 use super::partition::{PARTITION_ANNOTATION, PartitionPolicy};
 use super::spec::WorkloadSpec;
-use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
+use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, is_of_template, template_hash};
 use super::terminating::is_in_foreground_deletion;
 use super::volume_claim::has_network_claims;
 use crate::copies::has_copied_claims;
@@ -178,12 +178,13 @@ impl DeploymentSpec {
         let json = state.to_json();
         let spec = json.get("spec").unwrap_or(&Value::Null);
         let template_json = spec.get("template").unwrap_or(&Value::Null);
-        let mut template = PodTemplate::of(template_json, state.key());
+        let mut template = PodTemplate::of(&json, state.key());
         let template_hash = template_hash(template_json);
         // The first pods of a template are placed in the plan that makes its ReplicaSet.
         template.needs.add_label(TEMPLATE_HASH_LABEL, &template_hash);
         let annotations = text_map(json.pointer("/metadata/annotations"));
-        let copied = |path: &str| path.starts_with("spec.template") || path.starts_with("spec.selector");
+        let is_of_template = is_of_template();
+        let copied = |path: &str| is_of_template(path) || path.starts_with("spec.selector");
         let of_template = state.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
         let partition = policy(state, &annotations, &template);
         DeploymentSpec {
@@ -243,7 +244,7 @@ impl PodSetSpec {
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
         let json = state.to_json();
-        let template = PodTemplate::of(json.pointer("/spec/template").unwrap_or(&Value::Null), state.key());
+        let template = PodTemplate::of(&json, state.key());
         let annotations = text_map(json.pointer("/metadata/annotations"));
         let selector = json.pointer("/spec/selector");
         let selector = if state.key().kind().as_str() == REPLICATION_CONTROLLER_KIND {

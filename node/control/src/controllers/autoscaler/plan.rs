@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
+use skein_model::objects::admitted;
 use skein_model::objects::autoscaler::{AUTOSCALER_KIND, Autoscaler};
 use skein_model::objects::needs::{is_sidecar, requests};
 use skein_model::objects::{DEPLOYMENT_KIND, REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND, STATEFUL_SET_KIND};
@@ -147,9 +148,9 @@ fn pods(workload: &WorkloadView) -> impl Iterator<Item = (&ObjectKey, &PodView)>
 
 /// The requests of a template's containers.
 fn requests_of(store: &Store, set: &ObjectKey) -> Requests {
-    let json = store.object(set).map(|object| object.to_json()).unwrap_or_default();
-    let containers = json.pointer("/spec/template/spec/containers").and_then(Value::as_array).into_iter().flatten();
-    let init = json.pointer("/spec/template/spec/initContainers").and_then(Value::as_array).into_iter().flatten();
+    let json = store.object(set).map(|object| admitted::shown_template(&object.to_json())).unwrap_or_default();
+    let containers = json.pointer("/spec/containers").and_then(Value::as_array).into_iter().flatten();
+    let init = json.pointer("/spec/initContainers").and_then(Value::as_array).into_iter().flatten();
     let containers = containers.chain(init.filter(|container| is_sidecar(container)));
     containers.filter_map(|container| Some((container["name"].as_str()?.to_owned(), requests(container)))).collect()
 }

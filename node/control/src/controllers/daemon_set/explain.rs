@@ -2,6 +2,7 @@
 
 use skein_model::objects::daemon::{DaemonSetSpec, runs_on};
 
+use crate::scheduler::quotas::Quotas;
 use crate::view::{NodeView, View, WorkloadView};
 
 /// Maximum number of nodes listed.
@@ -21,7 +22,10 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     let mut sentences = vec![format!("{ready} of {} nodes that match run a pod of it that is ready.", wanted.len())];
     let without: Vec<&NodeView> = wanted.into_iter().filter(|node| !has_pod(node)).collect();
     if !without.is_empty() {
-        sentences.push(format!("Each node starts its own; these have not yet: {}.", named(&without)));
+        sentences.push(match Quotas::new(view).refusal(&workload.key, needs) {
+            Some(refusal) => format!("There is no room for one on {}: {refusal}.", named(&without)),
+            None => format!("Each node starts its own; these have not yet: {}.", named(&without)),
+        });
     }
     if !others.is_empty() {
         sentences.push(format!("Not for {}: their labels or taints are not as its pods ask.", named(&others)));

@@ -7,8 +7,10 @@ use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
 use skein_model::objects::REVISION_KIND;
 use skein_model::objects::daemon::{DaemonSetSpec, runs_on};
+use skein_model::objects::quota::QUOTA_KIND;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::workload::PodSetSpec;
+use skein_model::release::FOURTH_RELEASE;
 use skein_model::slot::{self, Placement, SLOT_KIND, place, pod_uid};
 use skein_model::status::{Phase, PodStatus};
 
@@ -29,6 +31,8 @@ pub struct Host<'a> {
     pub taints: &'a [Taint],
     /// Milliseconds since the Unix epoch.
     pub wall_ms: u64,
+    /// The release that the cluster has agreed on.
+    pub release: u32,
 }
 
 /// The writes that reconcile this node's pod of a DaemonSet, and the requeue time in milliseconds since the Unix epoch. `is_busy`: a pod of
@@ -50,12 +54,13 @@ pub fn own_pod(store: &Store, workload: &ObjectState, host: &Host<'_>, is_busy: 
         (revision.key().name() == in_force, PodSetSpec::of(revision).revision, revision.born())
     };
     // The leader creates the current revision, and an isolated node leads itself. An invalid template gets no revision.
-    let is_valid = spec.common.selector.matches(&spec.common.template.labels);
+    let is_valid = spec.common.template.fault(&spec.common.selector).is_none();
     let known = revisions.iter().filter(|revision| !is_valid || revision.key().name() == in_force);
     let Some(newest) = known.max_by_key(rank).map(|revision| revision.key()) else {
         return (Vec::new(), None);
     };
-    if slots.is_empty() && !is_busy {
+    let has_quota = || store.live(&Kind::new(QUOTA_KIND)).any(|quota| quota.key().namespace() == key.namespace());
+    if slots.is_empty() && !is_busy && !(host.release >= FOURTH_RELEASE && has_quota()) {
         let edits = vec![place(&Placement { node: Some(host.id), ..Placement::default() })];
         return (vec![Step::Create { name: newest.name_of_child(&slot_kind, &name), edits }], None);
     }

@@ -61,3 +61,22 @@ fn a_stateful_set_makes_no_claim_beyond_a_quota() {
         assert_eq!(over_quota.count(), 3 - expected);
     }
 }
+
+#[test]
+fn daemon_sets_share_the_room_of_a_quota() {
+    let mut world = World::new(3);
+    let key = world.create_in(QUOTA_KIND, "q", &quota("pods", "4"));
+    let [first, second] =
+        ["a", "b"].map(|name| world.create_in("DaemonSet.apps", name, &deployment(0, "i", json!({}))));
+    world.live(|_| true);
+    assert_eq!(world.pods().len(), 4);
+    assert_eq!(world.events.iter().filter(|event| &*event.reason == "FailedCreate").count(), 1);
+    assert!(explain_workload(&world.view(), &second).join(" ").contains("exceeded quota: q"));
+    world.delete(&first);
+    world.pass(Duration::from_secs(5));
+    world.live(|_| true);
+    assert_eq!(world.spread(), [1, 1, 1]);
+    world.apply(&key, &quota("pods", "1"));
+    world.live(|_| true);
+    assert_eq!(world.pods().len(), 3, "a quota ends no pod");
+}

@@ -404,7 +404,14 @@ impl World {
         for n in (0..self.keys.len()).filter(|n| self.here.contains(&self.keys[*n].node_id())).collect::<Vec<_>>() {
             let name = format!("n{n}");
             let labels: BTreeMap<String, String> = [("number".to_owned(), n.to_string())].into();
-            let host = Host { id: self.id(n), name: &name, labels: &labels, taints: &[], wall_ms: self.now.wall_ms };
+            let host = Host {
+                id: self.id(n),
+                name: &name,
+                labels: &labels,
+                taints: &[],
+                wall_ms: self.now.wall_ms,
+                release: SUPPORTED_RELEASE,
+            };
             for workload in &workloads {
                 let (steps, _) = own_pod(&self.store, workload, &host, false);
                 wrote |= !steps.is_empty();

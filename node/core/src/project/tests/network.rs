@@ -62,8 +62,32 @@ fn a_service_leads_to_its_pods_as_kubernetes_writes_it_down() {
     // Its slot is emptied: it leaves before it has ended.
     rig.place(0, &slot(&set, 0), None);
     assert_eq!(at(&rig.see(&web).unwrap(), "/subsets"), &Value::Null);
+    let ending = json!({"ready": false, "serving": true, "terminating": true});
+    assert_eq!(slices(&mut rig, "web")[0]["endpoints"][0]["conditions"], ending);
     rig.delete(0, &namespace().child(&Kind::new("Service"), "web", 1));
     assert_eq!((rig.see(&web), slices(&mut rig, "web").len()), (None, 0));
+}
+
+#[test]
+fn a_slice_that_returns_has_a_higher_version_than_before() {
+    let mut rig = Rig::new(2);
+    report_node(&mut rig, 1);
+    give_range(&mut rig);
+    let set = rig.deployment("i", 1);
+    let ports = json!([{"port": 80, "protocol": "TCP"}]);
+    service(&mut rig, "web", &json!({"selector": {"app": "web"}, "ports": ports, "clusterIP": "10.31.0.9"}));
+    let only_slice = |rig: &mut Rig| {
+        let name = slices(rig, "web")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+        (rig.projections[0].get(&api("EndpointSlice.discovery.k8s.io", &name)).unwrap().stamp, name)
+    };
+    let empty = only_slice(&mut rig);
+    let write = rig.place(0, &slot(&set, 0), Some(1));
+    rig.report_pod(1, &slot(&set, 0), &write, true);
+    let filled = only_slice(&mut rig);
+    rig.report_status(1, &slot(&set, 0), &write, &skein_model::status::PodStatus::default());
+    let empty_again = only_slice(&mut rig);
+    assert!(empty.1 == empty_again.1 && empty.1 != filled.1);
+    assert!(empty.0 < filled.0 && filled.0 < empty_again.0);
 }
 
 #[test]

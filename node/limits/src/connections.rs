@@ -1,6 +1,6 @@
 //! Connection limits. Unauthenticated connections are limited per address, in total and in lifetime; authenticated ones
 //! per user, per address and in total. At a limit, a new connection evicts the oldest of the heaviest client, so no
-//! client can starve others. `shell` authenticates.
+//! client can starve others. The API authenticates.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,23 +12,24 @@ use skein_gossip::fair_pool::{FairPool, Full};
 use skein_kube::authorize::User;
 use tokio_util::sync::CancellationToken;
 
-use super::server::CONNECTIONS_LIMIT;
-
+/// The maximum number of open connections, for authenticated TLS and for the socket each. At the limit, a new TLS
+/// connection evicts another; a new socket connection is closed.
+pub const CONNECTIONS_LIMIT: usize = 2000;
 /// The maximum number of open connections that have not yet carried an authenticated request.
-pub(super) const UNAUTHENTICATED_LIMIT: usize = 1024;
+pub const UNAUTHENTICATED_LIMIT: usize = 1024;
 /// The same from one address.
-pub(super) const UNAUTHENTICATED_OF_ADDRESS_LIMIT: usize = 256;
+pub const UNAUTHENTICATED_OF_ADDRESS_LIMIT: usize = 256;
 /// How long a connection may go on without such a request.
-pub(super) const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
+pub const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
 /// How many connections of authenticated clients one address may have. A thousand watches from one machine are no
 /// attack, and others must find room within [`CONNECTIONS_LIMIT`].
-pub(super) const CONNECTIONS_OF_ADDRESS_LIMIT: usize = 1500;
+pub const CONNECTIONS_OF_ADDRESS_LIMIT: usize = 1500;
 /// How many connections one user may have who is no administrator.
-pub(super) const CONNECTIONS_OF_USER_LIMIT: usize = CONNECTIONS_LIMIT / 4;
+pub const CONNECTIONS_OF_USER_LIMIT: usize = CONNECTIONS_LIMIT / 4;
 
 /// All connections over the network.
 #[derive(Debug)]
-pub(super) struct ConnectionLimits(Mutex<State>);
+pub struct ConnectionLimits(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -59,7 +60,7 @@ struct SharedState {
 
 /// A connection's permit, released on drop.
 #[derive(Debug)]
-pub(super) struct ConnectionPermit {
+pub struct ConnectionPermit {
     limits: Arc<ConnectionLimits>,
     id: u64,
     address: IpAddr,
@@ -69,20 +70,22 @@ pub(super) struct ConnectionPermit {
 
 /// Marks a request as in flight until dropped.
 #[derive(Debug)]
-pub(super) struct InFlight(Arc<SharedState>);
+pub struct InFlight(Arc<SharedState>);
 
 /// The connection limit is reached for this client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TooManyConnections;
+pub struct TooManyConnections;
 
 impl ConnectionLimits {
-    pub(super) fn new() -> Arc<Self> {
+    /// Without connections.
+    #[must_use]
+    pub fn new() -> Arc<Self> {
         let places = FairPool::new(UNAUTHENTICATED_OF_ADDRESS_LIMIT, UNAUTHENTICATED_LIMIT);
         Arc::new(Self(Mutex::new(State { places, unauthenticated: BTreeMap::new(), known: BTreeMap::new(), next: 0 })))
     }
 
     /// Admits a connection.
-    pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Arc<ConnectionPermit> {
+    pub fn enter(self: &Arc<Self>, address: IpAddr) -> Arc<ConnectionPermit> {
         let mut state = self.lock();
         let (id, open) = (state.next, Arc::<SharedState>::default());
         state.next += 1;
@@ -173,7 +176,7 @@ impl ConnectionPermit {
     ///
     /// # Errors
     /// When the limit is reached; the connection then stays unauthenticated.
-    pub(super) fn mark_authenticated(&self, user: &User) -> Result<(), TooManyConnections> {
+    pub fn mark_authenticated(&self, user: &User) -> Result<(), TooManyConnections> {
         if self.is_authenticated.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -193,13 +196,13 @@ impl ConnectionPermit {
     }
 
     /// A request is being answered until what this returns is dropped.
-    pub(super) fn busy(&self) -> InFlight {
+    pub fn busy(&self) -> InFlight {
         self.open.busy.fetch_add(1, Ordering::Relaxed);
         InFlight(self.open.clone())
     }
 
     /// Waits until the connection must close. Returns the reason as a metric label.
-    pub(super) async fn evicted(&self) -> &'static str {
+    pub async fn evicted(&self) -> &'static str {
         let out = self.open.out.cancelled();
         tokio::pin!(out);
         tokio::select! {

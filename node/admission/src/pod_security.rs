@@ -1,0 +1,250 @@
+//! Pod Security Admission: the labels of a namespace choose which of its pods are refused, warned of, or noted in the log.
+//!
+//! 1. The levels, their versions and their messages are those of Kubernetes 1.34, since tools and people search for them.
+//! 2. skein has ways to the host that Kubernetes lacks. `baseline` closes those too, in every version.
+//! 3. A label that cannot be read is refused. One that was stored before enforces `restricted`, so that a typing mistake lifts no guard.
+//! 4. No pod is exempt for asking for Windows or for a user namespace, since it would get neither.
+
+mod baseline;
+mod own;
+mod pod;
+mod restricted;
+#[cfg(test)]
+mod tests;
+mod words;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::Deserialize as _;
+use serde_json::Value;
+use skein_kube::status::Problem;
+use skein_values::engine;
+
+use self::pod::Pod;
+use crate::text;
+
+const PREFIX: &str = "pod-security.kubernetes.io/";
+
+/// How much a pod may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Level {
+    /// Anything.
+    #[default]
+    Privileged,
+    /// Nothing that is known to lead to the host.
+    Baseline,
+    /// Besides, it is not root and has no capabilities.
+    Restricted,
+}
+
+impl Level {
+    /// Its name in a label.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Level::Privileged => "privileged",
+            Level::Baseline => "baseline",
+            Level::Restricted => "restricted",
+        }
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        [Level::Privileged, Level::Baseline, Level::Restricted].into_iter().find(|level| level.name() == name)
+    }
+}
+
+/// A level as a version of Kubernetes defines it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Standard {
+    /// The level.
+    pub level: Level,
+    /// The `x` of `v1.x`; `None`: the latest.
+    minor: Option<u64>,
+}
+
+impl fmt::Display for Standard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.minor {
+            Some(minor) => write!(f, "{}:v1.{minor}", self.level.name()),
+            None => write!(f, "{}:latest", self.level.name()),
+        }
+    }
+}
+
+/// One rule that a pod breaks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Violation {
+    reason: &'static str,
+    detail: String,
+}
+
+impl Standard {
+    fn is_since(self, minor: u64) -> bool {
+        self.minor.is_none_or(|own| own >= minor)
+    }
+
+    /// Whether the level `restricted` applies, with a rule that it got in this version.
+    fn restricts_since(self, minor: u64) -> bool {
+        self.level == Level::Restricted && self.is_since(minor)
+    }
+
+    fn violations(self, pod: &Value, devices: &BTreeSet<String>) -> Vec<Violation> {
+        if self.level == Level::Privileged {
+            return Vec::new();
+        }
+        match Pod::deserialize(pod) {
+            Ok(pod) => {
+                let all = baseline::violations(&pod, self).chain(restricted::violations(&pod, self));
+                all.chain(own::violations(&pod, self, devices)).collect()
+            }
+            Err(error) => vec![Violation { reason: "unreadable spec", detail: error.to_string() }],
+        }
+    }
+
+    /// What a pod breaks, in words that follow "violates".
+    fn complaint(self, pod: &Value, devices: &BTreeSet<String>) -> Option<String> {
+        let all = self.violations(pod, devices);
+        let all: Vec<String> = all.iter().map(|Violation { reason, detail }| format!("{reason} ({detail})")).collect();
+        (!all.is_empty()).then(|| format!("PodSecurity \"{self}\": {}", all.join(", ")))
+    }
+}
+
+/// What the labels of a namespace ask for.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Policy {
+    /// Pods that break it are refused.
+    pub enforce: Standard,
+    warn: Standard,
+    audit: Standard,
+    /// The devices that its pods may request.
+    devices: BTreeSet<String>,
+    problems: Vec<Problem>,
+}
+
+/// What a policy says of a pod.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Verdict {
+    /// Why it is refused.
+    pub refusal: Option<String>,
+    /// For the client, if it is not refused.
+    pub warning: Option<String>,
+    /// For the log.
+    pub audited: Option<String>,
+}
+
+impl Policy {
+    /// Reads a Namespace.
+    #[must_use]
+    pub fn of(namespace: &Value) -> Self {
+        let labels = &namespace["metadata"]["labels"];
+        let mut problems = Vec::new();
+        let mut read = |mode: &str, unreadable: Level| {
+            let mut standard = Standard::default();
+            let mut wrong = |label: &str, why| {
+                problems.push(Problem::invalid(format!("metadata.labels[{label}]"), &labels[label], why));
+            };
+            let label = format!("{PREFIX}{mode}");
+            if let Some(name) = labels[&label].as_str() {
+                standard.level = Level::parse(name).unwrap_or_else(|| {
+                    wrong(&label, "must be one of privileged, baseline, restricted");
+                    unreadable
+                });
+            }
+            let label = format!("{PREFIX}{mode}-version");
+            if let Some(version) = labels[&label].as_str().filter(|version| *version != "latest") {
+                standard.minor = minor_of(version);
+                if standard.minor.is_none() {
+                    wrong(&label, "must be \"latest\" or \"v1.x\"");
+                }
+            }
+            standard
+        };
+        let enforce = read("enforce", Level::Restricted);
+        let audit = read("audit", Level::Privileged);
+        let mut warn = read("warn", Level::Privileged);
+        // Whoever names only a version for warnings means the level that is enforced.
+        if labels[format!("{PREFIX}warn")].is_null() && labels[format!("{PREFIX}warn-version")].is_string() {
+            warn.level = enforce.level;
+        }
+        Policy { enforce, warn, audit, devices: BTreeSet::new(), problems }
+    }
+
+    /// Allows the devices that the namespace's ResourceQuotas name. Its users cannot write those.
+    #[must_use]
+    pub fn with_quotas<'a>(mut self, quotas: impl Iterator<Item = &'a Value>) -> Self {
+        let limited = quotas.filter_map(|quota| quota["spec"]["hard"].as_object()).flat_map(serde_json::Map::keys);
+        self.devices = limited.filter_map(|name| name.strip_prefix("requests.")).map(str::to_owned).collect();
+        self
+    }
+
+    /// Whether it has nothing to say of any pod.
+    #[must_use]
+    pub fn allows_all(&self) -> bool {
+        [self.enforce, self.warn, self.audit].iter().all(|standard| standard.level == Level::Privileged)
+    }
+
+    /// What is wrong with the labels, unless they were just as wrong before.
+    #[must_use]
+    pub fn new_problems(&self, before: &Policy) -> &[Problem] {
+        if self.problems == before.problems { &[] } else { &self.problems }
+    }
+
+    /// Judges a pod, or a template of pods.
+    #[must_use]
+    pub fn judge(&self, pod: &Value) -> Verdict {
+        let would = |standard: Standard| Some(format!("would violate {}", standard.complaint(pod, &self.devices)?));
+        let refusal = self.enforce.complaint(pod, &self.devices).map(|complaint| format!("violates {complaint}"));
+        let warning = if refusal.is_none() { would(self.warn) } else { None };
+        Verdict { refusal, warning, audited: would(self.audit) }
+    }
+
+    /// Whether it may refuse a pod that `before` allowed.
+    #[must_use]
+    pub fn is_stricter_than(&self, before: &Policy) -> bool {
+        let (now, before) = (self.enforce, before.enforce);
+        now.level != Level::Privileged && (now.level > before.level || now.minor != before.minor)
+    }
+
+    /// The warnings about a namespace's pods that it would refuse, when it begins to hold.
+    #[must_use]
+    pub fn warnings_of_existing<'a>(&self, namespace: &str, pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
+        let mut by_reasons: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+        for pod in pods {
+            let reasons: Vec<&str> = self.enforce.violations(pod, &self.devices).iter().map(|it| it.reason).collect();
+            if !reasons.is_empty() {
+                by_reasons.entry(reasons.join(", ")).or_default().insert(text(&pod["metadata"]["name"]));
+            }
+        }
+        let line = |(reasons, names): (&String, &BTreeSet<&str>)| {
+            let others = match names.len() - 1 {
+                0 => String::new(),
+                1 => " (and 1 other pod)".to_owned(),
+                count => format!(" (and {count} other pods)"),
+            };
+            Some(format!("{}{others}: {reasons}", names.first()?))
+        };
+        let lines: BTreeSet<String> = by_reasons.iter().filter_map(line).collect();
+        let level = self.enforce;
+        let heading = (!lines.is_empty()).then(|| {
+            format!("existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{level}\"")
+        });
+        heading.into_iter().chain(lines).collect()
+    }
+}
+
+/// Whether a change of a pod is judged. Others are not, so that a pod from before its namespace's label can still be labelled and end.
+#[must_use]
+pub fn is_significant(old: &Value, new: &Value) -> bool {
+    let images = |pod: &Value| {
+        let lists = ["containers", "initContainers", "ephemeralContainers"].map(|list| &pod["spec"][list]);
+        lists.into_iter().flat_map(skein_values::json::elements).map(|one| one["image"].clone()).collect::<Vec<_>>()
+    };
+    let options = |pod: &Value| pod["metadata"]["annotations"][engine::ANNOTATION].clone();
+    images(old) != images(new) || options(old) != options(new)
+}
+
+fn minor_of(version: &str) -> Option<u64> {
+    let digits = version.strip_prefix("v1.")?;
+    digits.parse().ok().filter(|minor: &u64| minor.to_string() == digits)
+}

@@ -1,0 +1,75 @@
+//! skein's own ways to the host: engine options, and devices that need no plugin.
+
+use std::collections::BTreeSet;
+
+use skein_values::devices::is_device;
+use skein_values::engine::{self, EngineOptions};
+
+use super::pod::Pod;
+use super::words::{joined, quoted, violation};
+use super::{Level, Standard, Violation};
+
+/// The resource limits that, when raised, let a process starve the host's own.
+const PRIORITY_LIMITS: [&str; 2] = ["nice", "rtprio"];
+
+pub(super) fn violations(pod: &Pod, standard: Standard, devices: &BTreeSet<String>) -> impl Iterator<Item = Violation> {
+    [violation("engine options", engine_options(pod, standard.level)), violation("devices", ungranted(pod, devices))]
+        .into_iter()
+        .flatten()
+}
+
+fn engine_options(pod: &Pod, level: Level) -> Option<String> {
+    let all = match engine::parse(pod.metadata.annotations.get(engine::ANNOTATION)?) {
+        Ok(all) => all,
+        Err(error) => return Some(error.to_string()),
+    };
+    let complaint = |(container, options): (&String, &EngineOptions)| {
+        let names = joined(forbidden(options, level).map(|name| Some(name.to_owned())), ", ")?;
+        Some(format!("container \"{container}\" must not set {names} in {}", engine::ANNOTATION))
+    };
+    joined(all.iter().map(complaint), "; ")
+}
+
+fn forbidden(options: &EngineOptions, level: Level) -> impl Iterator<Item = &'static str> {
+    // Every field is named, so that a new option does not compile before somebody has judged it.
+    let EngineOptions {
+        devices,
+        device_cgroup_rules,
+        security_opt,
+        import,
+        oom_score_adj,
+        ulimits,
+        user,
+        shm_size: _,
+        init: _,
+        tmpfs: _,
+        group_add: _,
+        pids_limit: _,
+        cpuset: _,
+        memswap_limit: _,
+        device_paths: _,
+        labels: _,
+        image_healthcheck: _,
+        no_api_variables: _,
+        hold_streams: _,
+        fill: _,
+    } = options;
+    let all = [
+        ("devices", !devices.is_empty()),
+        ("deviceCgroupRules", !device_cgroup_rules.is_empty()),
+        ("securityOpt", !security_opt.is_empty()),
+        ("import", !import.is_empty()),
+        ("a negative oomScoreAdj", oom_score_adj.is_some_and(|score| score < 0)),
+        ("the ulimits nice and rtprio", PRIORITY_LIMITS.iter().any(|name| ulimits.contains_key(*name))),
+        ("user", level == Level::Restricted && user.is_some()),
+    ];
+    all.into_iter().filter_map(|(name, is_set)| is_set.then_some(name))
+}
+
+/// In Kubernetes an administrator installs a plugin before any pod gets a device. Here nodes offer theirs unasked.
+fn ungranted(pod: &Pod, granted: &BTreeSet<String>) -> Option<String> {
+    let requested = pod.containers().flat_map(|one| one.resources.requests.keys().chain(one.resources.limits.keys()));
+    let names: BTreeSet<&String> = requested.filter(|name| is_device(name) && !granted.contains(*name)).collect();
+    let first = names.first()?;
+    Some(format!("{} must be granted by a ResourceQuota of the namespace, as by requests.{first}=1", quoted(&names)))
+}

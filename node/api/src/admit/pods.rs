@@ -1,0 +1,108 @@
+//! Pod Security for pods, and for the namespaces whose labels ask for it. Templates are in `templates`.
+
+use serde_json::{Value, json};
+use skein_admission::pod_security::{Level, Policy, is_significant};
+use skein_kube::resource::{NAMESPACES, PODS, RESOURCE_QUOTAS};
+use skein_kube::status::Status;
+use skein_model::objects::admitted::LEVEL_ANNOTATION;
+
+use super::{is_own, warn};
+use crate::backend::{ApiRef, Stopped};
+use crate::routes::Target;
+use crate::shell::{Call, Shell};
+
+/// What a namespace asks of its pods.
+pub(crate) async fn policy(shell: &Shell, namespace: &str) -> Result<Policy, Stopped> {
+    let found = shell.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: namespace.into() });
+    // Without the namespace the write fails later.
+    let policy = found.await?.map_or_else(Policy::default, |found| Policy::of(&found.value));
+    with_devices(shell, namespace, policy).await
+}
+
+async fn with_devices(shell: &Shell, namespace: &str, policy: Policy) -> Result<Policy, Stopped> {
+    if policy.allows_all() {
+        return Ok(policy);
+    }
+    let quotas = shell.backend.list(RESOURCE_QUOTAS.kind(), Some(namespace.into())).await?;
+    Ok(policy.with_quotas(quotas.iter().map(|quota| &*quota.value)))
+}
+
+/// Carries out a policy's verdict on a pod, which `target` is or makes. The error is why it is refused.
+pub(super) fn judge(policy: &Policy, call: &Call, target: &Target, pod: &Value) -> Result<(), String> {
+    let verdict = policy.judge(pod);
+    if let Some(note) = verdict.audited {
+        let ApiRef { namespace, name, .. } = &target.object;
+        tracing::warn!(user = %call.user(), resource = target.resource.plural, %namespace, object = %name, "{note}");
+    }
+    warn(verdict.warning.into_iter().collect());
+    verdict.refusal.map_or(Ok(()), Err)
+}
+
+/// Marks a pod as one that no node may run as a plain process, if its level forbids that.
+pub(super) fn mark(policy: &Policy, pod: &mut Value) {
+    if policy.enforce.level != Level::Privileged {
+        pod["metadata"]["annotations"][LEVEL_ANNOTATION] = json!(policy.enforce.level.name());
+    }
+}
+
+/// Admits a write of a pod or a namespace. Other kinds pass.
+///
+/// # Errors
+/// 403 for a pod that its namespace forbids, 422 for a label that cannot be read.
+pub(crate) async fn admit(
+    shell: &Shell,
+    call: &Call,
+    target: &Target,
+    current: Option<&Value>,
+    new: &mut Value,
+) -> Result<(), Status> {
+    if *target.resource == NAMESPACES && !is_own(call) {
+        return admit_labels(shell, target, current, new).await;
+    }
+    if *target.resource != PODS || is_own(call) {
+        return Ok(());
+    }
+    // A pod that is not placed yet must not shed its mark.
+    if let Some(level) = current.and_then(|old| old["metadata"]["annotations"].get(LEVEL_ANNOTATION)) {
+        new["metadata"]["annotations"][LEVEL_ANNOTATION] = level.clone();
+    }
+    if current.is_some_and(|old| !is_significant(old, new)) {
+        return Ok(());
+    }
+    let policy = policy(shell, &target.object.namespace).await?;
+    judge(&policy, call, target, new).map_err(|why| Status::forbidden(&PODS, target.name(), &why))?;
+    if current.is_none() {
+        mark(&policy, new);
+    }
+    Ok(())
+}
+
+async fn admit_labels(shell: &Shell, target: &Target, current: Option<&Value>, new: &Value) -> Result<(), Status> {
+    let (policy, before) = (Policy::of(new), current.map_or_else(Policy::default, Policy::of));
+    let problems = policy.new_problems(&before);
+    if !problems.is_empty() {
+        return Err(Status::invalid(NAMESPACES.group, NAMESPACES.kind_name, target.name(), problems));
+    }
+    if current.is_some() && policy.is_stricter_than(&before) {
+        let policy = with_devices(shell, target.name(), policy).await?;
+        let pods = shell.backend.list(PODS.kind(), Some(target.object.name.clone())).await?;
+        warn(policy.warnings_of_existing(target.name(), pods.iter().map(|pod| &*pod.value)));
+    }
+    Ok(())
+}
+
+/// Admits an `exec` for which the engine would act as another user than the container's.
+///
+/// # Errors
+/// 403 under `restricted`, unless the user is a number other than root's.
+pub(crate) async fn admit_user(shell: &Shell, namespace: &str, pod: &str, user: &str) -> Result<(), Status> {
+    let enforced = policy(shell, namespace).await?.enforce;
+    let number = user.split(':').next().and_then(|user| user.parse::<u32>().ok());
+    if enforced.level < Level::Restricted || number.is_some_and(|number| number > 0) {
+        return Ok(());
+    }
+    let why = format!(
+        "violates PodSecurity \"{enforced}\": a command may run as its container's user, or as a number other than 0"
+    );
+    Err(Status::forbidden(&PODS, pod, &why))
+}

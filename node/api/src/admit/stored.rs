@@ -1,0 +1,199 @@
+//! Templates that are stored: admits those that concurrent edits have made, and finds those that would be refused now.
+//!
+//! 1. The leader admits a merged template, by a write that changes nothing else. It tries again while a webhook refuses or is silent.
+//! 2. A template that was admitted stays so, whatever guard comes later. So the status names those that a guard would refuse. They are
+//!    judged as a dry run, and the verdict is kept while neither they nor the guards change, so that webhooks are seldom called.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::http::Method;
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+use skein_crdt_state::WriteId;
+use skein_kube::resource::{
+    CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, LIMIT_RANGES, NAMESPACES, PODS, REPLICA_SETS, REPLICATION_CONTROLLERS,
+    Resource, STATEFUL_SETS,
+};
+use skein_kube::status::Status;
+use skein_model::conflicts::MERGE_USER;
+use skein_model::objects::admitted;
+use skein_model::slot::WORKLOAD_DEPTH;
+use skein_values::json::elements;
+use skein_web::status::{About, Unadmitted};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::templates::Creation;
+use super::{configured, pods};
+use crate::access::Caller;
+use crate::access::authenticate::master;
+use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
+use crate::dial::text;
+use crate::routes::{self, Target};
+use crate::shell::{Call, Shell};
+
+const WORKLOADS: [&Resource; 7] =
+    [&DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS, &REPLICA_SETS, &REPLICATION_CONTROLLERS, &JOBS, &CRON_JOBS];
+/// How often a template that awaits admission is tried. Also the leader may have changed.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// How long a verdict is kept at most. A policy's parameters and a webhook's mind can change unseen.
+const VERDICT_LIFETIME: Duration = Duration::from_mins(10);
+/// How long a status waits for verdicts. Later ones are in the next status.
+const VERDICTS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The objects of a kind that make pods or are one, without those that a workload has made.
+async fn list(shell: &Shell, resource: &'static Resource) -> Result<Vec<(Target, Arc<Rendered>)>, Stopped> {
+    let mut all = shell.backend.list(resource.kind(), None).await?;
+    all.retain(|object| object.key.as_ref().is_some_and(|key| key.segments().len() == WORKLOAD_DEPTH));
+    let with_target = |object: Arc<Rendered>| {
+        let [namespace, name] = ["namespace", "name"].map(|field| text(&object.value["metadata"][field]).into());
+        (Target { resource, object: ApiRef { kind: resource.kind(), namespace, name } }, object)
+    };
+    Ok(all.into_iter().map(with_target).collect())
+}
+
+fn awaits_admission(workload: &Value) -> bool {
+    workload["metadata"]["annotations"][admitted::ANNOTATION].is_string() && admitted::pod_template(workload).is_none()
+}
+
+/// Admits merged templates, until the daemon stops.
+pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut changes = shell.backend.changes();
+        // A change of status makes no new template.
+        let matters = |change: &ProjectedChange| {
+            let is_written = |new: &&Arc<Rendered>| change.old.as_ref().is_none_or(|old| old.heads != new.heads);
+            change.new.as_ref().filter(is_written).is_some_and(|new| awaits_admission(&new.value))
+        };
+        while let Ok(are_left) = admit_merged(&shell).await {
+            if are_left {
+                sleep(RETRY_AFTER).await;
+                continue;
+            }
+            loop {
+                match changes.recv().await {
+                    Ok(batch) if !batch.iter().any(matters) => {}
+                    Ok(_) | Err(RecvError::Lagged(_)) => break,
+                    Err(RecvError::Closed) => return,
+                }
+            }
+        }
+    })
+}
+
+/// Returns whether any awaited admission.
+async fn admit_merged(shell: &Arc<Shell>) -> Result<bool, Stopped> {
+    let mut waiting = Vec::new();
+    for resource in WORKLOADS {
+        waiting.extend(list(shell, resource).await?.into_iter().filter(|(_, object)| awaits_admission(&object.value)));
+    }
+    let me = shell.backend.me().to_string();
+    if !waiting.is_empty()
+        && shell.backend.leader().await.is_ok_and(|leader| leader.is_some_and(|leader| leader.id == me))
+    {
+        for (target, _) in &waiting {
+            if let Err(status) = touch(shell, target).await {
+                tracing::debug!(object = ?target.object, why = status.message, "a merged template is not admitted yet");
+            }
+        }
+    }
+    Ok(!waiting.is_empty())
+}
+
+async fn touch(shell: &Arc<Shell>, Target { resource, object }: &Target) -> Result<(), Status> {
+    let root = if resource.group.is_empty() { "api" } else { "apis" };
+    let path = format!(
+        "/{root}/{}/namespaces/{}/{}/{}",
+        resource.api_version(),
+        object.namespace,
+        resource.plural,
+        object.name
+    );
+    let call = Call { caller: Caller::of(master(MERGE_USER)), ..Call::of_daemon(MERGE_USER, "skein") };
+    Box::pin(routes::serve(shell, call.another(Method::PATCH, &path, &json!({}))?)).await.map(drop)
+}
+
+/// The verdicts on stored workloads and pods, under the guards that there are now.
+#[derive(Debug, Default)]
+pub(crate) struct Verdicts {
+    all: Mutex<BTreeMap<ApiRef, Verdict>>,
+    judging: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug)]
+struct Verdict {
+    heads: Vec<WriteId>,
+    at: Instant,
+    refusal: Option<String>,
+    is_merged: bool,
+}
+
+impl Verdicts {
+    /// Whether a change of this object makes them stale.
+    pub(crate) fn matters(object: &ApiRef) -> bool {
+        configured::matters(object)
+            || [&NAMESPACES, &LIMIT_RANGES].iter().any(|it| it.stored_kind == object.kind.as_str())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ApiRef, Verdict>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn refresh(&self, shell: &Shell) -> Result<(), Stopped> {
+        let Ok(_alone) = self.judging.try_lock() else { return Ok(()) };
+        let mut live = BTreeMap::new();
+        for resource in WORKLOADS.into_iter().chain([&PODS]) {
+            let all = list(shell, resource).await?.into_iter().filter(|(_, object)| !has_ended(&object.value));
+            live.extend(all.map(|(target, object)| (target.object.clone(), (target, object))));
+        }
+        self.lock().retain(|name, verdict| live.get(name).is_some_and(|(_, object)| object.heads == verdict.heads));
+        for (name, (target, object)) in live {
+            if self.lock().get(&name).is_none_or(|verdict| verdict.at.elapsed() > VERDICT_LIFETIME) {
+                // A webhook that does not answer has refused nothing.
+                let refusal = review(shell, &target, &object.value).await.err().filter(|status| status.code < 500);
+                let refusal = refusal.map(|status| status.message);
+                let is_merged = awaits_admission(&object.value);
+                self.lock()
+                    .insert(name, Verdict { heads: object.heads.clone(), at: Instant::now(), refusal, is_merged });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_ended(object: &Value) -> bool {
+    let is_end =
+        |condition: &Value| matches!(text(&condition["type"]), "Complete" | "Failed") && condition["status"] == "True";
+    matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed")
+        || elements(&object["status"]["conditions"]).any(is_end)
+}
+
+async fn review(shell: &Shell, target: &Target, object: &Value) -> Result<(), Status> {
+    if *target.resource == PODS {
+        // Policies and webhooks may ask who created it, which is not known any more.
+        let refusal = pods::policy(shell, &target.object.namespace).await?.judge(object).refusal;
+        return refusal.map_or(Ok(()), |why| Err(Status::new(403, "Forbidden", why)));
+    }
+    let call = Call::of_daemon(MERGE_USER, "skein");
+    let Some(creation) = Creation::of(shell, &call, target, object, true).await? else { return Ok(()) };
+    creation.review(&admitted::shown_template(object)).await
+}
+
+/// The workloads and pods that await admission or would be refused now. `see` gives those that the caller may know of.
+pub(crate) async fn unadmitted(
+    shell: &Arc<Shell>,
+    mut see: impl FnMut(&ApiRef) -> Option<About>,
+) -> Result<Vec<Unadmitted>, Stopped> {
+    let verdicts = shell.verdicts.current_or(std::future::ready(Ok(Verdicts::default()))).await?;
+    let (own_shell, own) = (shell.clone(), verdicts.clone());
+    let work = async move { own.refresh(&own_shell).await };
+    // It goes on after the timeout, and fails only when the daemon stops.
+    let _ = timeout(VERDICTS_TIMEOUT, tokio::spawn(shell.stop.clone().run_until_cancelled_owned(Box::pin(work)))).await;
+    let all = verdicts.lock();
+    let shown = |(name, Verdict { refusal, is_merged, .. }): (&ApiRef, &Verdict)| {
+        Some(Unadmitted { about: see(name)?, refusal: refusal.clone(), is_merged: *is_merged })
+    };
+    Ok(all.iter().filter(|(_, verdict)| verdict.is_merged || verdict.refusal.is_some()).filter_map(shown).collect())
+}

@@ -1,0 +1,232 @@
+//! Admits a workload's template as the Pod that it would make: mutating webhooks, LimitRanges, Pod Security, policies, validating
+//! webhooks. [`skein_model::objects::admitted`] has the rules for what comes of it.
+//!
+//! Kubernetes accepts the workload and then fails to make its pods. Here the write itself is refused, so that its author hears of it.
+
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+use skein_admission::pod_security::Policy;
+use skein_admission::template::Maker;
+use skein_kube::admission::{check_new, selector_of, storable};
+use skein_kube::resource::{LIMIT_RANGES, PODS};
+use skein_kube::status::Status;
+use skein_kube::structure::FieldValidation;
+use skein_kube::{defaults, zeros};
+use skein_model::objects::admitted::{self, ANNOTATION, MAX_BYTES, Record};
+use skein_model::objects::template::template_hash;
+use skein_model::release::FOURTH_RELEASE;
+
+use super::{Attributes, Convert, Operation, Version, configured, is_own, pods, warn};
+use crate::backend::ApiRef;
+use crate::limits;
+use crate::routes::Target;
+use crate::shell::{Call, Shell};
+use crate::write::preview::{self, NO_UID};
+
+/// The creation of one of a workload's pods, as a request.
+pub(super) struct Creation<'a> {
+    shell: &'a Shell,
+    call: &'a Call,
+    workload: &'a Target,
+    maker: Maker<'a>,
+    pod: Target,
+    policy: Policy,
+    attributes: Attributes,
+}
+
+/// Pods have one version.
+impl Convert for Creation<'_> {
+    fn convert<'a>(&'a self, object: &'a Value, _: &'a Version) -> BoxFuture<'a, Result<Value, Status>> {
+        Box::pin(std::future::ready(Ok(object.clone())))
+    }
+}
+
+impl<'a> Creation<'a> {
+    /// `None` if the object is no workload.
+    pub(super) async fn of(
+        shell: &'a Shell,
+        call: &'a Call,
+        workload: &'a Target,
+        object: &'a Value,
+        dry_run: bool,
+    ) -> Result<Option<Self>, Status> {
+        let hash = template_hash(template_of(object));
+        let Some(maker) = Maker::of(workload.resource.stored_kind, workload.name(), object, &hash) else {
+            return Ok(None);
+        };
+        let namespace = workload.object.namespace.clone();
+        let attributes = Attributes {
+            operation: Operation::Create,
+            version: Version::new(PODS.group, PODS.version),
+            equivalents: Vec::new(),
+            resource: PODS.plural.to_owned(),
+            subresource: String::new(),
+            kind: PODS.kind_name.to_owned(),
+            kind_version: None,
+            namespace: namespace.to_string(),
+            name: String::new(),
+            user: maker.user(),
+            dry_run,
+            options: Value::Null,
+        };
+        let policy = pods::policy(shell, &namespace).await?;
+        let pod =
+            Target { resource: &PODS, object: ApiRef { kind: PODS.kind(), namespace, name: maker.pod_name().into() } };
+        Ok(Some(Creation { shell, call, workload, maker, pod, policy, attributes }))
+    }
+
+    /// Whether anything but LimitRanges has a say.
+    async fn is_guarded(&self) -> Result<bool, Status> {
+        let namespace = super::namespace_of(self.shell, &self.attributes).await?;
+        Ok(!self.policy.allows_all() || configured::now(self.shell).await?.may_concern(&self.attributes, &namespace))
+    }
+
+    async fn has_limits(&self) -> Result<bool, Status> {
+        Ok(self.shell.backend.count(LIMIT_RANGES.kind(), Some(self.pod.object.namespace.clone())).await? > 0)
+    }
+
+    /// The Pod of a template, with its defaults and what its account gives it.
+    async fn pod_of(&self, template: &Value) -> Result<Value, Status> {
+        let mut pod = self.maker.pod(template, NO_UID);
+        pod["metadata"]["namespace"] = json!(self.attributes.namespace);
+        if let Some(fields) = pod.as_object_mut() {
+            defaults::fill(&PODS, fields);
+        }
+        preview::give_account(self.shell, &self.pod, &mut pod).await?;
+        Ok(pod)
+    }
+
+    /// Lets webhooks change the pod, which must stay valid.
+    async fn mutate(&self, pod: &mut Value) -> Result<(), Status> {
+        let shown = zeros::omitted(PODS.schema, pod);
+        let mut changed = shown.clone();
+        if !super::mutate(self.shell, self.call, &self.attributes, &mut changed, &Value::Null, self).await? {
+            return Ok(());
+        }
+        zeros::restore(pod, &shown, &mut changed);
+        if !changed["metadata"].is_object() {
+            return Err(Status::internal("a webhook has left the pod without metadata"));
+        }
+        if changed["metadata"]["finalizers"][0].is_string() {
+            warn(vec!["a webhook has given the pods finalizers, which the pods of a workload do not get".to_owned()]);
+        }
+        changed["metadata"]["name"] = json!(self.pod.name());
+        *pod = check_new(&PODS, changed, FieldValidation::Ignore)?.object;
+        Ok(())
+    }
+
+    /// Asks all that may refuse the pod. LimitRanges also complete it.
+    async fn validate(&self, pod: &mut Value) -> Result<(), Status> {
+        limits::admit(self.shell, &self.pod, None, pod).await?;
+        pods::judge(&self.policy, self.call, self.workload, pod).map_err(|why| Status::new(403, "Forbidden", why))?;
+        pods::mark(&self.policy, pod);
+        let mut object = preview::created(self.shell, &self.pod, pod.clone(), NO_UID).await?;
+        object["metadata"]["generation"] = json!(1);
+        let attributes = Attributes { name: self.pod.name().to_owned(), ..self.attributes.clone() };
+        super::validate(self.shell, self.call, &attributes, &zeros::omitted(PODS.schema, &object), &Value::Null, self)
+            .await
+    }
+
+    /// Whether the pods of a template would be accepted as they are. No webhook changes them.
+    pub(super) async fn review(&self, template: &Value) -> Result<(), Status> {
+        if !self.is_guarded().await? && !self.has_limits().await? {
+            return Ok(());
+        }
+        self.validate(&mut self.pod_of(template).await?).await
+    }
+
+    /// The annotation for a workload with this template; `None` if it needs none.
+    async fn record(&self, workload: &Value, written: &Value) -> Result<Option<String>, Status> {
+        let is_guarded = self.is_guarded().await?;
+        if !is_guarded && !self.has_limits().await? {
+            return Ok(None);
+        }
+        let shown = self.pod_of(written).await?;
+        let mut pod = shown.clone();
+        self.mutate(&mut pod).await?;
+        self.validate(&mut pod).await?;
+        let template = self.maker.template(written, &shown, &pod);
+        let selector = selector_of(self.workload.resource, workload);
+        let selects =
+            |template: &Value| selector.as_ref().is_some_and(|it| it.matches(&template["metadata"]["labels"]));
+        if selects(written) && !selects(&template) {
+            return Err(Status::new(403, "Forbidden", "a webhook has changed a label by which they are selected"));
+        }
+        let record = Record::new(written, &template);
+        if self.shell.backend.release().await? < FOURTH_RELEASE {
+            let why =
+                "what admission changes in its pods takes effect at its first rollout after all nodes are upgraded";
+            warn((!record.changes_nothing()).then(|| why.to_owned()).into_iter().collect());
+            return Ok(None);
+        }
+        let text = record.to_text();
+        if text.len() > MAX_BYTES {
+            let why = format!(
+                "webhooks change {} bytes of them, and {MAX_BYTES} can be kept; put more into the template",
+                text.len()
+            );
+            return Err(Status::new(403, "Forbidden", why));
+        }
+        Ok((is_guarded || !record.changes_nothing()).then_some(text))
+    }
+}
+
+fn template_of(workload: &Value) -> &Value {
+    workload.pointer(admitted::template_pointer(workload)).unwrap_or(&Value::Null)
+}
+
+/// Admits the template of a workload that is written, if that is new, and gives `new` its annotation. Other kinds pass.
+///
+/// # Errors
+/// With the code of whatever refuses its pods.
+pub(crate) async fn admit(
+    shell: &Shell,
+    call: &Call,
+    target: &Target,
+    current: Option<&Value>,
+    new: &mut Value,
+    dry_run: bool,
+) -> Result<(), Status> {
+    if template_of(new).is_null() || is_own(call) {
+        return Ok(());
+    }
+    let same = current.filter(|old| template_of(&storable(target.resource, old)) == template_of(new));
+    let kept = same.and_then(|old| old["metadata"]["annotations"][ANNOTATION].as_str()).map(str::to_owned);
+    if same.is_some_and(|old| admitted::pod_template(old).is_some()) {
+        set_record(new, kept);
+        return Ok(());
+    }
+    let Some(creation) = Creation::of(shell, call, target, new, dry_run).await? else { return Ok(()) };
+    let record = match creation.record(new, template_of(same.unwrap_or(new))).await {
+        Ok(record) => record,
+        // This write did not make the template, and may be the one that scales it down or lets it end.
+        Err(status) if same.is_some() => {
+            warn(vec![format!("no pods are made from its template: {}", status.message)]);
+            kept
+        }
+        Err(status) => {
+            let why = format!("its pods would be refused: {}", status.message);
+            let message = Status::forbidden(target.resource, target.name(), &why).message;
+            // Without the details, of which kubectl would print only the causes.
+            return Err(if status.code < 500 {
+                Status::new(403, "Forbidden", message)
+            } else {
+                Status { message, ..status }
+            });
+        }
+    };
+    set_record(new, record);
+    Ok(())
+}
+
+fn set_record(workload: &mut Value, record: Option<String>) {
+    if let Some(record) = record {
+        workload["metadata"]["annotations"][ANNOTATION] = json!(record);
+    } else if let Some(Value::Object(metadata)) = workload.get_mut("metadata")
+        && let Some(Value::Object(annotations)) = metadata.get_mut("annotations")
+        && annotations.remove(ANNOTATION).is_some()
+        && annotations.is_empty()
+    {
+        metadata.remove("annotations");
+    }
+}
