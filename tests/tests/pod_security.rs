@@ -230,8 +230,9 @@ fn root_shell(cluster: &mut Cluster) -> Outcome<String> {
     kubectl(cluster, 1, "-n exam wait pod/a --for=condition=Ready --timeout=45s")?;
     for (user, is_refused) in [("root", true), ("0:5", true), ("1001", false)] {
         let path = format!("/api/v1/namespaces/exam/pods/a/exec?command=id&stdout=true&user={user}");
-        let (_, _, error) = cluster.run_kubectl(1, &["get", "--raw", &path], "")?;
-        ensure(error.contains("violates PodSecurity") == is_refused, || format!("{user}: {error}"))?;
+        let error = cluster.api(1).socket(&path, "v4.channel.k8s.io", SOON).err().map(|error| error.to_string());
+        let is_right = error.as_ref().map_or(!is_refused, |error| is_refused && error.contains("403"));
+        ensure(is_right, || format!("{user}: {error:?}"))?;
     }
     let options = r#"-n exam annotate pod/a skein.dev/engine={"main":{"devices":[{"host":"/dev/null"}]}}"#;
     ensure(kubectl(cluster, 1, options).is_err(), || "a running pod got a device".to_owned())?;

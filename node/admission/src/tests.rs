@@ -122,7 +122,7 @@ fn a_policy_judges_by_its_parameters_and_acts_as_its_binding_says() {
 }
 
 #[test]
-fn expressions_must_compile_and_pods_get_a_warning() {
+fn expressions_must_compile_and_only_a_mutating_webhook_on_pods_gets_a_warning() {
     let policy = json!({"spec": {
         "matchConstraints": {"resourceRules": rules("*", "pods")},
         "variables": [{"name": "a", "expression": "variables.b"}, {"name": "b", "expression": "1"}],
@@ -130,7 +130,9 @@ fn expressions_must_compile_and_pods_get_a_warning() {
     }});
     let fields: Vec<String> = check::problems(&policy).into_iter().map(|problem| problem.field).collect();
     assert_eq!(fields, ["spec.variables[0].expression", "spec.validations[0].messageExpression"]);
-    assert_eq!(check::warnings(&policy).len(), 1);
+    assert_eq!(check::warnings(&policy).len(), 0);
+    let injects = json!({"webhooks": [{"name": "a", "rules": rules("*", "pods"), "reinvocationPolicy": "Never"}]});
+    assert!(check::warnings(&injects)[0].contains("from its next rollout on"));
     let plain = json!({"webhooks": [{"admissionReviewVersions": ["v1"], "clientConfig": {"url": "http://a.example"}}]});
     assert_eq!(check::problems(&plain)[0].field, "webhooks[0].clientConfig.url");
 }

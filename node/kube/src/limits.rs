@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::json::elements;
 use skein_values::kind;
 
 use crate::effect::is_acted_on;
@@ -55,6 +56,12 @@ pub fn concern(resource: &Resource) -> bool {
 pub fn admit(resource: &Resource, ranges: &[&Value], old: Option<&Value>, new: &mut Value) -> Result<(), String> {
     let items = || ranges.iter().flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten());
     let mut wrong = Vec::new();
+    // A StatefulSet's claims pass no admission themselves, and their templates never change.
+    for claim in elements(&new["spec"]["volumeClaimTemplates"]).filter(|_| old.is_none()) {
+        let asked = amounts(&claim["spec"]["resources"]["requests"]);
+        let of_claims = items().filter(|item| item["type"] == CLAIM);
+        of_claims.for_each(|item| check_amounts(CLAIM, item, &asked, &Amounts::new(), &mut wrong));
+    }
     if let Some(path) = spec_of_pods(resource) {
         let before = old.and_then(|old| old.pointer(path)).map(demands);
         let Some(spec) = new.pointer_mut(path) else { return Ok(()) };
@@ -276,6 +283,9 @@ mod tests {
         let claim = json!({"spec": {"resources": {"requests": {"storage": "10Gi"}}}});
         let item = json!({"type": "PersistentVolumeClaim", "max": {"storage": "5Gi"}});
         let expected_message = "maximum storage usage per PersistentVolumeClaim is 5Gi, but request is 10Gi";
+        let mut set = deployment(&json!({}));
+        set["spec"]["volumeClaimTemplates"] = json!([claim]);
+        assert_eq!(refused(&crate::resource::STATEFUL_SETS, item.clone(), set), expected_message);
         assert_eq!(refused(&PERSISTENT_VOLUME_CLAIMS, item, claim), expected_message);
     }
 }

@@ -106,7 +106,8 @@ def start_kubernetes(options: argparse.Namespace, folder: pathlib.Path, tls: Tls
     start("kube-apiserver", options.kube_apiserver, f"--etcd-servers={clients}", "--bind-address=127.0.0.1",
           f"--secure-port={port}", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
           f"--tls-cert-file={cert}", f"--tls-private-key-file={key}", f"--client-ca-file={ca}",
-          f"--token-auth-file={folder}/tokens", "--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/16",
+          f"--token-auth-file={folder}/tokens", "--authorization-mode=RBAC", "--allow-privileged",
+          "--service-cluster-ip-range=10.96.0.0/16",
           "--service-account-issuer=https://kubernetes.default.svc", f"--service-account-key-file={key}",
           # With its cache, it refuses `sendInitialEvents` on top of an etcd as old as Debian 12's.
           f"--service-account-signing-key-file={key}", "--watch-cache=false")

@@ -1,21 +1,37 @@
-//! skein's own ways to the host: engine options, and devices that need no plugin.
+//! skein's own ways to the host: engine options, and the devices and shares that need no plugin.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value;
 use skein_values::devices::is_device;
 use skein_values::engine::{self, EngineOptions};
 
 use super::pod::Pod;
-use super::words::{joined, quoted, violation};
+use super::words::{joined, named, quoted, violation};
 use super::{Level, Standard, Violation};
 
 /// The resource limits that, when raised, let a process starve the host's own.
 const PRIORITY_LIMITS: [&str; 2] = ["nice", "rtprio"];
 
 pub(super) fn violations(pod: &Pod, standard: Standard, devices: &BTreeSet<String>) -> impl Iterator<Item = Violation> {
-    [violation("engine options", engine_options(pod, standard.level)), violation("devices", ungranted(pod, devices))]
-        .into_iter()
-        .flatten()
+    [
+        violation("engine options", engine_options(pod, standard.level)),
+        violation("devices", ungranted(pod, devices)),
+        violation("mount options", mount_options(pod)),
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// The host mounts a share as root, with whatever options it is given.
+fn mount_options(pod: &Pod) -> Option<String> {
+    let has_options = |volume: &&BTreeMap<String, Value>| {
+        let attributes = volume.get("csi").and_then(|csi| csi["volumeAttributes"].as_object());
+        attributes.is_some_and(|all| all.keys().any(|name| name.eq_ignore_ascii_case("mountOptions")))
+    };
+    let names: Vec<&str> =
+        pod.spec.volumes.iter().filter(has_options).filter_map(|volume| volume.get("name")?.as_str()).collect();
+    Some(format!("{} must not set mountOptions; a PersistentVolume may", named("volume", &names)?))
 }
 
 fn engine_options(pod: &Pod, level: Level) -> Option<String> {
@@ -40,9 +56,9 @@ fn forbidden(options: &EngineOptions, level: Level) -> impl Iterator<Item = &'st
         oom_score_adj,
         ulimits,
         user,
+        tmpfs,
         shm_size: _,
         init: _,
-        tmpfs: _,
         group_add: _,
         pids_limit: _,
         cpuset: _,
@@ -61,6 +77,7 @@ fn forbidden(options: &EngineOptions, level: Level) -> impl Iterator<Item = &'st
         ("import", !import.is_empty()),
         ("a negative oomScoreAdj", oom_score_adj.is_some_and(|score| score < 0)),
         ("the ulimits nice and rtprio", PRIORITY_LIMITS.iter().any(|name| ulimits.contains_key(*name))),
+        ("a tmpfs with bind", tmpfs.values().any(|options| options.contains("bind"))),
         ("user", level == Level::Restricted && user.is_some()),
     ];
     all.into_iter().filter_map(|(name, is_set)| is_set.then_some(name))

@@ -30,6 +30,7 @@ fn baseline_refuses_the_engine_options_that_lead_to_the_host_in_every_version() 
         (json!({"deviceCgroupRules": ["b 8:* rmw"]}), "deviceCgroupRules"),
         (json!({"securityOpt": ["apparmor=unconfined"]}), "securityOpt"),
         (json!({"import": {"/data": "marks"}}), "import"),
+        (json!({"tmpfs": {"/run": "rbind"}}), "tmpfs"),
         (json!({"oomScoreAdj": -1}), "oomScoreAdj"),
         (json!({"ulimits": {"rtprio": {"soft": 99, "hard": 99}}}), "rtprio"),
     ] {
@@ -49,6 +50,18 @@ fn a_device_needs_a_quota_that_names_it() {
     assert!(baseline.judge(&wants).refusal.unwrap().contains("\"skein.dev/gpu\" must be granted"));
     let quota = json!({"spec": {"hard": {"requests.skein.dev/gpu": "1"}}});
     assert_eq!(baseline.with_quotas([&quota].into_iter()).judge(&wants).refusal, None);
+}
+
+#[test]
+fn a_pod_chooses_no_options_for_a_mount_of_the_host() {
+    let with = |attributes: Value| {
+        let csi = json!({"driver": "smb.csi.k8s.io", "volumeAttributes": attributes});
+        policy(&[("enforce", "baseline")]).judge(&json!({"spec": {"volumes": [{"name": "a", "csi": csi}]}})).refusal
+    };
+    assert_eq!(with(json!({"source": "//nas/films"})), None);
+    assert!(
+        with(json!({"source": "//nas/films", "MountOptions": "suid"})).unwrap().contains("must not set mountOptions")
+    );
 }
 
 #[test]

@@ -60,21 +60,23 @@ def pod_of_a_deployment_is_mutated(k: Client) -> None:
 def pod_of_a_deployment_gets_a_sidecar_and_its_template_does_not(k: Client) -> None:
     sidecar = {"name": "proxy", "image": "none.invalid/proxy:1", "volumeMounts": [{"name": "socket", "mountPath": "/run/proxy"}]}
     changes = [add("/spec/containers/0", sidecar), add("/spec/volumes", [{"name": "socket", "emptyDir": {}}])]
-    askers = set()
+    seen = set()
 
     def inject(request: Json) -> Json:
-        askers.add(request["userInfo"]["username"])
+        metadata = request["object"]["metadata"]
+        owners = [owner["kind"] for owner in metadata.get("ownerReferences", [])]
+        seen.add((request["operation"], "name" in metadata, *owners, *sorted(metadata.get("labels", {}))))
         return patching(*changes)
 
     webhooks(k, "Mutating", hook(k, inject, on("", "pods", "CREATE")))
     limits = [{"type": "Container", "default": {"memory": "64Mi"}}]
     k.must.post(inside(k, "limitranges"), thing("LimitRange", spec={"limits": limits}))
     k.until(lambda: "64Mi" in str(k.quiet.post(inside(k, "pods?dryRun=All"), thing("Pod", spec=pod_spec()))))
-    askers.clear()
+    seen.clear()
     k.post(inside(k, "deployments", "apps/v1"), workload(replicas=1), see="spec.template.spec.containers.*.name")
     k.until(lambda: k.must.get(inside(k, "pods"))["items"], 30)
     k.get(inside(k, "pods"), see="items.*.spec.containers.*.name items.*.spec.containers.*.resources.limits items.*.spec.volumes")
-    k.note("who asks", sorted(askers))
+    k.note("what the webhook saw", sorted(seen))
 
 
 def policy_refuses(k: Client) -> None:
