@@ -23,6 +23,7 @@ pub(crate) mod notify;
 #[cfg(test)]
 mod reference;
 pub(crate) mod service;
+pub(crate) mod user;
 
 /// The hidden subcommand that supervises one container of the `process` runtime. Only the daemon runs it.
 pub(crate) const SHIM_VERB: &str = "__shim";
@@ -131,12 +132,18 @@ pub(crate) enum Verb {
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(TokenVerb),
+    /// Add users with namespaces of their own, list who has access, or end it
+    #[command(subcommand)]
+    User(user::UserVerb),
     /// Print a kubeconfig for the administrator or another user
     Kubeconfig(KubeconfigFlags),
-    /// Revoke all tokens and certificates issued to a user so far
+    /// Revoke all tokens and certificates issued to a user so far, or sign one phone out
     Revoke {
-        /// The user's name
+        /// The user's name, or phone:ID as `skein ui` and `skein user ls` show it
         user: String,
+        /// The cluster to ask, for a phone.
+        #[command(flatten)]
+        source: look::Source,
     },
     /// List the nodes, with their states and versions
     #[command(

@@ -42,15 +42,19 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// When the cluster does not answer this user, or the port is taken.
 pub(crate) async fn run(client: Client, flags: UiFlags) -> Result<(), Failure> {
     let status = status::read(&client).await?;
-    let remote = match client.remote() {
-        Some(remote) => remote.clone(),
-        None => Remote::parse(&client.text("/skein/v1/kubeconfig").await?, Path::new("")).map_err(Failure::new)?,
+    let (remote, user) = match client.remote() {
+        Some(remote) => (remote.clone(), status.user.as_str()),
+        // The page does not act as the socket's user, whom the status names.
+        None => {
+            let kubeconfig = client.text("/skein/v1/kubeconfig").await?;
+            (Remote::parse(&kubeconfig, Path::new("")).map_err(Failure::new)?, skein_users::ADMIN)
+        }
     };
     let listener = listen(flags.port).await.map_err(|error| {
         Failure::new(format!("the port cannot be used: {error}")).next("choose another with --port")
     })?;
     let port = listener.local_addr().map_err(Failure::new)?.port();
-    let invitation = Box::pin(phone::invitation(&remote, &status)).await;
+    let invitation = Box::pin(phone::invitation(&remote, user, &flags.source, &status)).await;
     let relay = Arc::new(Relay::new(remote, port)?);
     relay.machines.learn(&status);
     let link = relay.sign_in.link();

@@ -40,6 +40,7 @@ pub(crate) mod status;
 mod sync;
 mod top;
 mod undo;
+mod user;
 mod volume;
 
 /// How long the daemon's background tasks may take to finish.
@@ -129,7 +130,8 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Notify(verb) => run_single_threaded(notify::run(client()?, verb)),
         Verb::Token(verb) => run_single_threaded(cluster::token(client()?, verb)),
         Verb::Kubeconfig(flags) => run_single_threaded(cluster::kubeconfig(client()?, flags)),
-        Verb::Revoke { user } => run_single_threaded(cluster::revoke(client()?, &user)),
+        Verb::User(verb) => run_single_threaded(user::run(verb, data_dir)),
+        Verb::Revoke { user, source } => run_single_threaded(user::revoke(&user, &source, data_dir)),
         Verb::Peers(flags) => run_single_threaded(cluster::peers(of(&flags.source)?, flags.output)),
         Verb::Sync(flags) => run_single_threaded(sync::sync(of(&flags.source)?, flags)),
         Verb::Leader(source) => run_single_threaded(cluster::leader(of(&source)?)),

@@ -53,6 +53,7 @@ mod released;
 mod removal;
 mod removal_apart;
 mod rotation;
+mod routes;
 mod security_claims;
 mod shares;
 mod storage;
@@ -62,6 +63,7 @@ mod suites;
 mod tutorial;
 mod two_versions;
 mod undo;
+mod users;
 mod workloads;
 
 /// A file that nobody names here would not run.

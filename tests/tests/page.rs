@@ -113,7 +113,6 @@ fn browse(cluster: &mut Cluster) -> Outcome<String> {
             "@heal" => cluster.lab().heal_all()?,
             "@stop h1" => cluster.daemon(1).stop()?,
             "@start h1" => drop(cluster.start_again(1)?),
-            "@revoke admin" => drop(Start::on(cluster.lab().host(1)).skein_output(&["revoke", "admin"])?),
             report => {
                 say(&format!("   {report}"));
                 continue;

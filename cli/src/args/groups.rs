@@ -14,7 +14,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Data and images", &["volume", "trash", "backup", "restore", "image", "sync"]),
     ("This machine", &["service", "doctor", "up", "join", "leave", "seal"]),
     ("The cluster's machines", &["peers", "leader", "invite", "token", "remove", "drill", "notify"]),
-    ("Users and keys", &["kubeconfig", "revoke", "rotate", "ca"]),
+    ("Users and keys", &["user", "kubeconfig", "revoke", "rotate", "ca"]),
     ("Other", &["demo", "completion"]),
 ];
 

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use qrcode::render::unicode::Dense1x2;
@@ -12,6 +13,7 @@ use skein_web::files::ROOT;
 use skein_web::phone::{CODE_TTL_S, LAN_NAME};
 use skein_web::status::Status;
 
+use crate::args::look::Source;
 use crate::client::{Client, ClientError, Remote, encode};
 use crate::screen::printable;
 use crate::units;
@@ -27,16 +29,18 @@ const PLAIN: &str = "\x1b[0m";
 struct Offer {
     code: String,
     ttl_seconds: u64,
+    /// Its name for `skein revoke`. `None`: a machine of an earlier release revokes only whole users.
+    phone: Option<String>,
 }
 
-/// What to print for a phone: how it signs in, or why it cannot.
-pub(super) async fn invitation(remote: &Remote, status: &Status) -> String {
+/// What to print for a phone: how it signs in, or why it cannot. `user` is that of `remote`, which `source` has named.
+pub(super) async fn invitation(remote: &Remote, user: &str, source: &Source, status: &Status) -> String {
     let own = status.machines.iter().find(|machine| machine.name == status.machine);
     let address = own.and_then(|machine| machine.api.parse::<SocketAddr>().ok());
     let Some(address) = address.filter(|address| !address.ip().is_loopback()) else {
         return "A phone cannot open it: the API listens on loopback only.\n".to_owned();
     };
-    let Offer { code, ttl_seconds } = match offer(remote).await {
+    let Offer { code, ttl_seconds, phone } = match offer(remote).await {
         Ok(offer) => offer,
         Err(error) => return format!("A phone cannot sign in now: {}\n", printable(&error.to_string())),
     };
@@ -47,11 +51,27 @@ pub(super) async fn invitation(remote: &Remote, status: &Status) -> String {
     let link = format!("https://{LAN_NAME}.local:{}{rest}", address.port());
     let picture = if io::stdout().is_terminal() { picture(&link) } else { String::new() };
     let [within, life] = [CODE_TTL_S.min(ttl_seconds), ttl_seconds].map(|s| units::short(Duration::from_secs(s)));
-    let user = printable(&status.user);
+    let (user, revoke) = (printable(user), printable(&revocation(phone, user, source)));
     format!(
-        "\n{picture}{link}\nThis signs one phone in, within {within}. It acts as {user} for {life}, or until: skein revoke {user}\n\
+        "\n{picture}{link}\nThis signs one phone in, within {within}. It acts as {user} for {life}, or until: {revoke}\n\
          If it does not find that name: https://{address}{rest}\n"
     )
+}
+
+/// The command that locks the phone out.
+fn revocation(phone: Option<String>, user: &str, source: &Source) -> String {
+    let Some(phone) = phone else { return format!("skein revoke {}", quoted(user)) };
+    // It is typed later, and perhaps in another folder.
+    let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string();
+    let flags = [("kubeconfig", source.kubeconfig.as_ref().map(absolute)), ("context", source.context.clone())];
+    let flags = flags.into_iter().filter_map(|(flag, value)| Some(format!(" --{flag} {}", quoted(&value?))));
+    format!("skein revoke {phone}{}", String::from_iter(flags))
+}
+
+/// A word as a shell needs it.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "@%+=:,./_-".contains(letter));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
 async fn offer(remote: &Remote) -> Result<Offer, ClientError> {
@@ -70,6 +90,16 @@ fn picture(link: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_command_for_a_lost_phone_names_its_cluster_and_else_its_user() {
+        let source = Source { kubeconfig: Some("/my files/a".into()), context: None };
+        assert_eq!(
+            revocation(Some("phone:1a".into()), "ann", &source),
+            "skein revoke phone:1a --kubeconfig '/my files/a'"
+        );
+        assert_eq!(revocation(None, "ann", &source), "skein revoke ann");
+    }
 
     #[test]
     fn the_qr_code_fits_a_small_terminal() {

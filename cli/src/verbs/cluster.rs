@@ -99,15 +99,6 @@ pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result
     print(&client.post_for_text("/skein/v1/users", &asked).await?)
 }
 
-/// Revokes all of a user's credentials.
-///
-/// # Errors
-/// When the daemon is unreachable, or the revocation could not be written.
-pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
-    client.post("/skein/v1/revoke", &json!({"user": user})).await?;
-    print(&format!("all credentials issued to {user} so far are revoked; role bindings of {user} remain\n"))
-}
-
 /// Leaves the cluster.
 ///
 /// # Errors

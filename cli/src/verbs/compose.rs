@@ -1,5 +1,6 @@
 //! `compose`: skein-compose reads the files and plans; this reads the disk and the cluster for it, and carries the plans out.
 
+mod confined;
 mod docker;
 mod images;
 mod inside;
@@ -41,17 +42,28 @@ const CHANGING: [&str; 4] = ["Deployment", "DaemonSet", "Job", "Pod"];
 /// When the files are wrong, the cluster refuses, or a service does not come up.
 pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) -> Result<(), Failure> {
     let text = |text: std::ffi::OsString| text.into_string().ok();
-    let options = Options {
+    let mut options = Options {
         current: std::env::current_dir().map_err(|error| Failure::new(format!("the current folder: {error}")))?,
         shell: std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value))).collect(),
         files: flags.files,
         env_files: flags.env_files,
         folder: flags.project_directory,
         name: flags.project_name,
+        runs_as: None,
         profiles: flags.profiles,
         services: Vec::new(),
         also_active: Vec::new(),
     };
+    let needs_project = match &flags.verb {
+        ComposeVerb::Config(flags) => flags.objects,
+        verb => !matches!(verb, ComposeVerb::Version { .. } | ComposeVerb::Ls { .. }),
+    };
+    if let (Ok(client), true) = (&client, needs_project) {
+        match Box::pin(confined::runs_as(client, &options)).await {
+            Err(failure) if matches!(flags.verb, ComposeVerb::Config(_)) => warn(failure),
+            name => options.runs_as = name?,
+        }
+    }
     let shown = match flags.progress.as_str() {
         "quiet" => Shown::Nothing,
         "auto" if io::stdout().is_terminal() => Shown::Table,

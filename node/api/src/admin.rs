@@ -11,6 +11,7 @@ use serde_json::json;
 use skein_kube::resource::{self, CLUSTER_ROLES};
 use skein_kube::status::Status;
 use skein_model::request::LOST_STATE;
+use skein_users::invited::Invited;
 use tokio::io::AsyncWriteExt as _;
 use tokio_util::io::ReaderStream;
 
@@ -44,6 +45,7 @@ struct TokenRequest {
     role: TokenRole,
     grant: Option<String>,
     call: Option<std::net::SocketAddr>,
+    user: Option<Invited>,
 }
 
 #[derive(Deserialize)]
@@ -83,6 +85,7 @@ impl Default for TokenRequest {
             role: TokenRole::default(),
             grant: None,
             call: None,
+            user: None,
         }
     }
 }
@@ -95,6 +98,9 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let verb = call.path().strip_prefix("/skein/v1/").ok_or_else(Status::no_such_resource)?;
     if let Some(answer) = Box::pin(crate::history::serve(shell, call, verb)).await? {
         return Ok(answer);
+    }
+    if verb == "users" && call.method == Method::GET && shell.backend.has_state().await {
+        return Box::pin(users::list(shell, call)).await;
     }
     let posted = matches!(
         verb,
@@ -110,9 +116,6 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let expected = if posted || made { Method::POST } else { Method::GET };
     // These are filtered by their caller's rights.
     let is_open = matches!(verb, "status" | "drill" | "sync" | "graphs" | "outdated-images");
-    if !(private || is_open || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "devices")) {
-        return Err(Status::no_such_resource());
-    }
     if !(is_open || verb == "why" && may_get_explained(shell, call).await?) {
         access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
     }
@@ -207,7 +210,16 @@ async fn token_ask(shell: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: 
     if request.call.is_some() && request.role == TokenRole::Client {
         return Err(Status::bad_request("call: a client listens nowhere, and so cannot be called".to_owned()));
     }
-    let TokenRequest { uses, ttl_seconds, role, grant, call } = request;
+    let TokenRequest { uses, ttl_seconds, role, mut grant, call, user } = request;
+    if let Some(invited) = user {
+        if role != TokenRole::Client || grant.is_some() {
+            return Err(Status::bad_request("user: only for the role client, and without a grant"));
+        }
+        users::check_new_user(&invited.name)?;
+        users::check_lifetime(invited.ttl_seconds)?;
+        let made_s = shell.known.now(&*shell.backend).await?.revoked.issue_time_s(&invited.name, now_ms() / 1000);
+        grant = Some(Invited { made_s, ..invited }.to_string());
+    }
     Ok(TokenOptions { uses, ttl: Duration::from_secs(ttl_seconds), role, grant, call })
 }
 

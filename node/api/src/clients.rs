@@ -9,13 +9,15 @@ use bytes::Bytes;
 use skein_gossip::NodeId;
 use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS};
 use skein_kube::status::Status;
+use skein_users::binding_name;
+use skein_users::invited::Invited;
 
 use super::access::Caller;
 use super::access::authenticate::{ROOT, master};
 use super::access::credential::Credential;
 use super::audit::Entry;
 use super::shell::{Call, Origin, Shell};
-use super::users::{UserRequest, bind, binding_name, check_new_user, issue, unbind};
+use super::users::{UserRequest, bind, check_new_user, issue, unbind};
 
 /// Checks that a user name is valid and not yet in any binding, whose permissions the new client would inherit.
 ///
@@ -24,6 +26,12 @@ use super::users::{UserRequest, bind, binding_name, check_new_user, issue, unbin
 pub async fn check(shell: &Shell, user: &str) -> Result<(), Status> {
     check_new_user(user)?;
     check_that_nobody_has(shell, user, None).await
+}
+
+/// Whether a token with this grant is for one user, so that the name which its client asks for does not count.
+#[must_use]
+pub fn is_personal(grant: &str) -> bool {
+    Invited::of_grant(grant).is_some()
 }
 
 /// Checks that no binding names this user, except for the given cluster binding.
@@ -63,12 +71,24 @@ pub struct Enrollee<'a> {
 /// # Errors
 /// When there is no such role, the binding could not be written, or somebody else has the name.
 pub async fn admit(shell: &Arc<Shell>, enrollee: Enrollee<'_>, role: &str) -> Result<String, Status> {
-    let (began, entry) = (Instant::now(), Entry::of_client(enrollee.node, enrollee.token, enrollee.user, role));
-    let made = give(shell, enrollee, role).await;
+    let invited = Invited::of_grant(role);
+    let (user, role) = invited.as_ref().map_or((enrollee.user, role), |invited| (&invited.name, "-"));
+    let (began, entry) = (Instant::now(), Entry::of_client(enrollee.node, enrollee.token, user, role));
+    let made = match invited.clone() {
+        Some(invited) => welcome(shell, invited).await,
+        None => give(shell, enrollee, role).await,
+    };
     if let Some(audit) = shell.audit.get() {
         audit.write(entry.end(made.as_ref().map_or_else(|status| status.code, |_| 201), began.elapsed()));
     }
     made
+}
+
+async fn welcome(shell: &Arc<Shell>, invited: Invited) -> Result<String, Status> {
+    if shell.known.now(&*shell.backend).await?.revoked.covers(&invited.name, invited.made_s) {
+        return Err(Status::new(403, "Forbidden", format!("the access of {} was ended since", invited.name)));
+    }
+    issue(shell, &UserRequest::of(invited)).await
 }
 
 async fn give(shell: &Arc<Shell>, Enrollee { node, user, .. }: Enrollee<'_>, role: &str) -> Result<String, Status> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderValue, StatusCode, header};
 use serde_json::Value;
 use skein_crdt_state::Kind;
 use skein_custom::{Catalog, Definition, Served};
@@ -15,6 +15,7 @@ use skein_kube::resource::{
 use skein_kube::status::Status;
 use skein_model::consistency::Consistency;
 use skein_model::custom::{DEFINITION_KIND, is_custom};
+use skein_model::network::exposure::without_foreign_names;
 use skein_web::status::drill::{self, Forecast};
 use skein_web::status::{self, About, Facts, Leader, Merge, StrictAccount};
 
@@ -60,17 +61,9 @@ impl Rights<'_> {
 
     /// A message without the names of Services and Ingresses that are not visible, such as the one that has a port.
     fn see_text(&mut self, text: &str) -> String {
-        let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-        for place in 1..words.len() {
-            let Some(resource) = [&SERVICES, &INGRESSES].into_iter().find(|it| it.kind_name == words[place - 1]) else {
-                continue;
-            };
-            let name = words[place].trim_end_matches(['.', ',', ';', ':']);
-            if name.split_once('/').is_some_and(|(namespace, _)| !self.may_list(resource, namespace)) {
-                words[place] = words[place].replacen(name, "(of another namespace)", 1);
-            }
-        }
-        words.join(" ")
+        without_foreign_names(text, |kind, namespace| {
+            self.may_list(if kind == SERVICES.kind_name { &SERVICES } else { &INGRESSES }, namespace)
+        })
     }
 
     /// The forecasts without the stops and the pods that are not visible.
@@ -229,6 +222,29 @@ pub(super) async fn visible_lines(shell: &Shell, user: &User, lines: &[String]) 
     let known = shell.known.now(&*shell.backend).await?;
     let mut rights = Rights { policy: &known.policy, user, known: BTreeMap::new() };
     Ok(lines.iter().map(|line| rights.see_text(line)).collect())
+}
+
+/// The same for the warnings or the refusal of a write.
+pub(super) async fn hide_others(
+    shell: &Shell,
+    user: &User,
+    outcome: &mut Result<Answer, Status>,
+) -> Result<(), Stopped> {
+    let known = shell.known.now(&*shell.backend).await?;
+    let mut rights = Rights { policy: &known.policy, user, known: BTreeMap::new() };
+    match outcome {
+        Ok(answer) => {
+            for (_, value) in answer.headers_mut().iter_mut().filter(|(name, _)| *name == header::WARNING) {
+                let seen = rights.see_text(&String::from_utf8_lossy(value.as_bytes()));
+                *value = HeaderValue::from_str(&seen).unwrap_or(HeaderValue::from_static("299 - \"\""));
+            }
+        }
+        Err(Status { message, details, .. }) => {
+            let causes = details.iter_mut().flat_map(|details| &mut details.causes).map(|cause| &mut cause.message);
+            causes.chain([message]).for_each(|text| *text = rights.see_text(text));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a user who may list pods in no namespace.

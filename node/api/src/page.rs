@@ -68,7 +68,8 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
         }
         Some("compose") => compose(shell, call).await?,
         Some("project") => project(shell, call).await?,
-        Some("phone") => phone::offer(shell, call).await?,
+        Some("phone") => Box::pin(phone::offer(shell, call)).await?,
+        Some("sign-out") => Box::pin(phone::sign_out(shell, call)).await?,
         _ => return Err(Status::no_such_resource()),
     };
     Ok(json_answer(StatusCode::OK, &value))

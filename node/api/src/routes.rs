@@ -17,7 +17,9 @@ use super::paths::{self, Route};
 use super::query::Query;
 use super::read::Shown;
 use super::shell::{Call, Shell};
-use super::{access, custom, documents, ephemeral, evict, logs, read, remove, scale, status, streams, usage, write};
+use super::{
+    access, custom, documents, ephemeral, evict, logs, overview, read, remove, scale, status, streams, usage, write,
+};
 
 /// A request whose path and query have been read.
 pub struct ApiRequest<'a> {
@@ -70,7 +72,13 @@ impl Target {
 /// When the path leads nowhere, the method is not one for it, or the verb failed.
 pub async fn serve(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
     let client = Client::of(&call);
-    let answer = dispatch(shell, call).await?;
+    // Only a write is told who has what it asks for.
+    let reader = (!reads(&call) && !call.caller.user.is_master()).then(|| call.caller.user.clone());
+    let mut outcome = dispatch(shell, call).await;
+    if let Some(user) = reader {
+        overview::hide_others(shell, &user, &mut outcome).await?;
+    }
+    let answer = outcome?;
     if let Some(read::Written(version)) = answer.extensions().get() {
         shell.hub.note_given(client, *version);
     }

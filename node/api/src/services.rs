@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use skein_kube::effect;
-use skein_kube::resource::{ENDPOINTS, NODES, Resource, SERVICES};
+use skein_kube::resource::{ENDPOINTS, INGRESSES, NAMESPACES, NODES, Resource, SERVICES};
 use skein_kube::status::{Problem, Status};
 use skein_kube::validate::{LAN_NAME_ANNOTATION, lan_name_of};
 use skein_model::network::address::API_SERVICE;
+use skein_users::space::{self, Owner};
 use tokio::sync::broadcast::error::RecvError;
 
 use super::backend::{ApiRef, Rendered, Stopped};
@@ -28,6 +29,7 @@ pub(super) async fn admit(
     new: &mut Value,
 ) -> Result<Vec<String>, Status> {
     exposure::check_settings(target, new)?;
+    check_reach(shell, target, current, new).await?;
     super::too_early::check(shell, target, current.map(|current| &*current.value), new).await?;
     let mut warnings = exposure::warnings(shell, target, new).await?;
     if *target.resource != SERVICES {
@@ -63,6 +65,20 @@ pub(super) async fn admit(
         )
     }));
     Ok(warnings)
+}
+
+/// Keeps the Services and Ingresses of a user's namespace from leading beyond it.
+async fn check_reach(shell: &Shell, target: &Target, current: Option<&Rendered>, new: &Value) -> Result<(), Status> {
+    let old = current.map_or(&Value::Null, |current| &current.value);
+    let is_concerned = [&SERVICES, &INGRESSES].contains(&target.resource);
+    let field = is_concerned.then(|| space::reaches_beyond(&target.object.namespace, old, new));
+    let Some(field) = field.flatten() else { return Ok(()) };
+    let namespace = ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: target.object.namespace.clone() };
+    if shell.backend.get(namespace).await?.is_none_or(|namespace| Owner::of(&namespace.value) == Owner::Nobody) {
+        return Ok(());
+    }
+    let why = format!("{field} could lead to other users' pods, so a user's namespace does not have it; leave it out");
+    Err(Status::forbidden(target.resource, target.name(), &why))
 }
 
 /// Rejects a LAN name that another Service or a node has, unless this Service already requested it: the requests were

@@ -44,7 +44,7 @@ use super::streams::CLIENTS_LIMIT;
 use super::usage::kubelet;
 use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
-use super::{admin, admit, health, history, page, proxy, registry, routes};
+use super::{admin, admit, health, history, page, paths, proxy, registry, routes};
 use crate::metrics::Metrics;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
@@ -329,6 +329,11 @@ impl Shell {
         request: Request<Body>,
         line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
+        if !paths::is_routed(request.uri().path()) {
+            let (user, _) = self.user(origin, certificate, request.headers(), registry::audiences("")).await?;
+            line.entry().set_caller(&Caller::of(user));
+            return Err(Status::no_such_resource());
+        }
         if let Some(answer) = health::answer(self, request.uri()).await {
             line.entry().mark_health_check();
             return Ok(answer);

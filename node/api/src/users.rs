@@ -1,25 +1,35 @@
-//! User management: issuing a kubeconfig with a role, and revoking a user's credentials. Both call the Kubernetes API
-//! as the requester.
+//! User management: issuing a kubeconfig with a role, listing who has access, and revoking. The rules are in `skein-users`.
 
 use std::sync::Arc;
 
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderValue, Method, StatusCode};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use skein_crdt_state::keyring::EpochId;
 use skein_kube::authorize::account_of;
-use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
+use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, NAMESPACES, ROLE_BINDINGS};
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
+use skein_model::release::FOURTH_RELEASE;
 use skein_pki::token::{Claims, MAX_TTL_S};
 use skein_pki::{Credential, client, kubeconfig};
+use skein_users::binding_name;
+use skein_users::credentials::{Kind, RECORDS_NAME, Record, Records};
+use skein_users::invited::Invited;
+use skein_users::list::{Facts, List};
+use skein_users::revocations::PHONE_PREFIX;
+use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 
-use super::access::authenticate::{ADMIN, ROOT};
-use super::access::known::REVOKED;
+use super::access::authenticate::{ADMIN, ROOT, master};
+use super::access::{self, Caller};
+use super::admit::OWN_REQUEST_HEADER;
 use super::answer::{Answer, json_answer, text_answer};
 use super::backend::ApiRef;
-use super::routes;
 use super::shell::{Call, Shell, now_ms};
+use super::{routes, write};
 
+/// The user who keeps skein's own notes.
+pub(super) const WRITER: &str = "system:skein";
 /// The default lifetime of credentials, in seconds: thirty days.
 const DEFAULT_TTL_S: u64 = 30 * 24 * 3600;
 /// The longest name of a user or a group, in characters, and the most groups.
@@ -46,6 +56,11 @@ impl UserRequest {
     /// A user with a role in the whole cluster.
     pub(super) fn with_role(user: &str, role: &str) -> Self {
         UserRequest { user: user.to_owned(), role: role.to_owned(), ..UserRequest::default() }
+    }
+
+    /// A user who has a namespace already.
+    pub(super) fn of(Invited { name, ttl_seconds, .. }: Invited) -> Self {
+        UserRequest { user: name.clone(), namespace: name, ttl_seconds, ..UserRequest::default() }
     }
 }
 
@@ -86,10 +101,7 @@ pub async fn create(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     if request.certificate && request.groups.len() > 1 {
         return Err(Status::bad_request("a certificate is made for one group at most; a token holds more"));
     }
-    if !(1..=MAX_TTL_S).contains(&request.ttl_seconds) {
-        let message = format!("expires: {} s is not between 1 s and {MAX_TTL_S} s (a year)", request.ttl_seconds);
-        return Err(Status::bad_request(message));
-    }
+    check_lifetime(request.ttl_seconds)?;
     if !request.role.is_empty() {
         bind(shell, call, &request).await?;
     }
@@ -104,35 +116,92 @@ pub async fn revoke(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let request: RevokeRequest = serde_json::from_slice(&call.body)
         .map_err(|error| Status::bad_request(format!("a revocation needs {{\"user\": NAME}}: {error}")))?;
     check_name("user", &request.user)?;
-    let (namespace, name) = REVOKED;
-    let path = format!("/api/v1/namespaces/{namespace}/configmaps");
-    // ConfigMap keys allow fewer characters than user names, so the name is stored in the value.
-    let mut key = String::new();
-    for byte in request.user.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' => key.push(char::from(byte)),
-            other => key.push_str(&format!("_{other:02x}")),
-        }
-    }
-    let at = rfc3339(now_ms());
-    let data = json!({"data": {key: format!("{at} {}", request.user)}});
-    let patched = ask(shell, call, Method::PATCH, &format!("{path}/{name}"), &data).await;
-    if patched.as_ref().is_err_and(|status| status.code == 404) {
-        let mut map = data;
-        map["metadata"] = json!({"name": name});
-        ask(shell, call, Method::POST, &path, &map).await?;
-    } else {
-        patched?;
-    }
+    let at = rfc3339(note_revocation(shell, call, &request.user).await?);
     Ok(json_answer(StatusCode::OK, &json!({"user": request.user, "revoked": at})))
 }
 
-pub(super) async fn issue(shell: &Shell, request: &UserRequest) -> Result<String, Status> {
-    let (secrets, mut now_s) = (shell.identity.secrets(), now_ms() / 1000);
-    // A credential issued in the second of a revocation would count as revoked.
-    if shell.known.now(&*shell.backend).await?.is_revoked(&request.user, now_s) {
-        now_s += 1;
+/// Revokes a user or a phone, and returns when.
+pub(super) async fn note_revocation(shell: &Arc<Shell>, call: &Call, name: &str) -> Result<u64, Status> {
+    let known = shell.known.now(&*shell.backend).await?;
+    let at_ms = records(shell).await?.revocation_time_ms(name, now_ms());
+    note(shell, call, REVOKED_NAME, known.revoked.patch(name, at_ms)).await.map(|()| at_ms)
+}
+
+/// Answers with all users if the caller may get this path, and otherwise with the caller alone.
+pub(super) async fn list(shell: &Shell, call: &Call) -> Result<Answer, Status> {
+    let (backend, user) = (&*shell.backend, &call.caller.user);
+    let (known, records) = (shell.known.now(backend).await?, records(shell).await?);
+    let mut bindings = backend.list(CLUSTER_ROLE_BINDINGS.kind(), None).await?;
+    bindings.extend(backend.list(ROLE_BINDINGS.kind(), None).await?);
+    let namespaces = backend.list(NAMESPACES.kind(), None).await?;
+    let lapse_s = |epoch: &str| {
+        let id = EpochId(hex::decode(epoch).ok()?.try_into().ok()?);
+        Some((epoch.to_owned(), shell.identity.lapse_ms(&id)? / 1000))
+    };
+    let mut list = List::of(&Facts {
+        records: &records,
+        revoked: &known.revoked,
+        lapses_s: records.epochs().filter_map(lapse_s).collect(),
+        bindings: bindings.iter().map(|binding| &*binding.value).collect(),
+        namespaces: namespaces.iter().map(|namespace| &*namespace.value).collect(),
+        now_s: now_ms() / 1000,
+    });
+    if known.policy.allows(user, &access::path_action(&call.method, call.path())).is_none() {
+        list = List { items: list.user(&user.name).cloned().into_iter().collect(), warnings: Vec::new() };
+    } else if backend.release().await? < FOURTH_RELEASE {
+        let warning =
+            "machines before version 0.4 list no credentials and keep no users apart; skein status names them";
+        list.warnings.push(warning.to_owned());
     }
+    Ok(json_answer(StatusCode::OK, &list))
+}
+
+pub(super) async fn records(shell: &Shell) -> Result<Records, Status> {
+    let map = ApiRef { kind: CONFIG_MAPS.kind(), namespace: SYSTEM_NAMESPACE.into(), name: RECORDS_NAME.into() };
+    Ok(shell.backend.get(map).await?.map_or_else(Records::default, |map| Records::of(&map.value)))
+}
+
+/// Notes a credential with these claims. The daemon writes it, so that no undo of the caller's takes it from the list.
+pub(super) async fn record(shell: &Arc<Shell>, id: &str, kind: Kind, claims: &Claims) -> Result<(), Status> {
+    let record = Record {
+        user: claims.sub.clone(),
+        groups: if kind.is_phone() { Vec::new() } else { claims.groups.clone() },
+        kind,
+        issued_s: claims.iat,
+        expires_s: claims.exp,
+        epoch: hex::encode(shell.identity.epochs().current().0),
+    };
+    let known = shell.known.now(&*shell.backend).await?;
+    let patch = records(shell).await?.patch(id, &record, &known.revoked, now_ms() / 1000);
+    let patch = patch.map_err(|full| Status::new(403, "Forbidden", full.to_string()))?;
+    note(shell, &own_call(), RECORDS_NAME, patch).await
+}
+
+/// A request of the daemon itself.
+pub(super) fn own_call() -> Call {
+    Call { caller: Caller::of(master(WRITER)), ..Call::of_daemon(WRITER, "skein") }
+}
+
+/// Patches the data of one of skein's own ConfigMaps, which may not exist yet.
+async fn note(shell: &Arc<Shell>, call: &Call, name: &str, data: Map<String, Value>) -> Result<(), Status> {
+    let path = format!("/api/v1/namespaces/{SYSTEM_NAMESPACE}/configmaps");
+    let (own_path, patch) = (format!("{path}/{name}"), json!({"data": data}));
+    match ask(shell, call, Method::PATCH, &own_path, &patch).await {
+        Err(status) if status.code == 404 => {}
+        patched => return patched.map(drop),
+    }
+    match ask(shell, call, Method::POST, &path, &json!({"metadata": {"name": name}, "data": data})).await {
+        Err(status) if status.code == 409 => ask(shell, call, Method::PATCH, &own_path, &patch).await.map(drop),
+        created => created.map(drop),
+    }
+}
+
+pub(super) async fn issue(shell: &Arc<Shell>, request: &UserRequest) -> Result<String, Status> {
+    let now_s = shell.known.now(&*shell.backend).await?.revoked.issue_time_s(&request.user, now_ms() / 1000);
+    let claims = Claims::of_user(&request.user, request.groups.clone(), now_s, request.ttl_seconds);
+    let kind = if request.certificate { Kind::Certificate } else { Kind::Token };
+    Box::pin(record(shell, &hex::encode(write::random_bytes::<8>()?), kind, &claims)).await?;
+    let secrets = shell.identity.secrets();
     let authorities = shell.identity.authorities(now_ms());
     let failed = |error: String| Status::new(500, "InternalError", error);
     let write = |credential: &Credential<'_>| {
@@ -144,7 +213,6 @@ pub(super) async fn issue(shell: &Shell, request: &UserRequest) -> Result<String
         let issued = client::issue(&secrets, &request.user, group, now_s, request.ttl_seconds);
         return Ok(write(&Credential::Certificate(&issued.map_err(|error| failed(error.to_string()))?)));
     }
-    let claims = Claims::of_user(&request.user, request.groups.clone(), now_s, request.ttl_seconds);
     let token = shell.identity.tokens().sign(claims);
     let token = token.map_err(|error| failed(format!("no randomness from the operating system: {error}")))?;
     Ok(write(&Credential::Token(&token)))
@@ -183,12 +251,6 @@ pub(super) async fn unbind(shell: &Arc<Shell>, call: &Call, request: &UserReques
     ask(shell, call, Method::DELETE, &path, &json!({})).await.map(drop)
 }
 
-/// The name of a user's role binding.
-pub(super) fn binding_name(user: &str, role: &str) -> String {
-    let plain = |c: char| if c.is_ascii_graphic() && !matches!(c, '/' | '%') { c } else { '-' };
-    format!("skein:{user}:{role}").chars().map(plain).collect()
-}
-
 /// Whether the existing binding of that name matches the wanted one.
 async fn is_bound(shell: &Shell, wanted: &Value, namespace: &str, taken: Status) -> Result<(), Status> {
     let resource = if namespace.is_empty() { &CLUSTER_ROLE_BINDINGS } else { &ROLE_BINDINGS };
@@ -201,7 +263,11 @@ async fn is_bound(shell: &Shell, wanted: &Value, namespace: &str, taken: Status)
 
 /// Calls the Kubernetes API as the sender of a request.
 async fn ask(shell: &Arc<Shell>, call: &Call, method: Method, path: &str, body: &Value) -> Result<Answer, Status> {
-    routes::serve(shell, call.another(method, path, body)?).await
+    let mut another = call.another(method, path, body)?;
+    if call.caller.user.name == WRITER {
+        another.headers.insert(OWN_REQUEST_HEADER, HeaderValue::from_static("true"));
+    }
+    Box::pin(routes::serve(shell, another)).await
 }
 
 /// Validates a new user's name. The names of the administrator and the socket's user are reserved, or the audit log
@@ -210,6 +276,15 @@ pub(super) fn check_new_user(name: &str) -> Result<(), Status> {
     check_name("user", name)?;
     if [ADMIN, ROOT].contains(&name) {
         return Err(Status::bad_request(format!("the user name {name:?} is reserved for the administrator")));
+    } else if name.starts_with(PHONE_PREFIX) {
+        return Err(Status::bad_request(format!("names that begin with {PHONE_PREFIX} are those of phones")));
+    }
+    Ok(())
+}
+
+pub(super) fn check_lifetime(seconds: u64) -> Result<(), Status> {
+    if !(1..=MAX_TTL_S).contains(&seconds) {
+        return Err(Status::bad_request(format!("expires: {seconds} s is not between 1 s and {MAX_TTL_S} s (a year)")));
     }
     Ok(())
 }

@@ -114,6 +114,18 @@ impl Record {
         format!("{computer}:{}", folder.display())
     }
 
+    /// Whether `up` was typed in a folder of this path, on whatever computer.
+    #[must_use]
+    pub fn is_from(&self, folder: &Path) -> bool {
+        self.places.iter().any(|place| place.ends_with(&Record::place("", folder)))
+    }
+
+    /// Where the record of a project is.
+    #[must_use]
+    pub fn path(project: &str) -> String {
+        path_of(&object("Secret", &names::namespace(project), RECORD))
+    }
+
     /// The list of all projects' records.
     pub const ALL: &str =
         "/api/v1/secrets?labelSelector=compose.skein.dev%2Fproject&fieldSelector=metadata.name%3Dcompose";
@@ -252,6 +264,11 @@ impl Cluster {
                 "the Secret {RECORD} in the namespace {namespace} is no project's record; choose another name with -p"
             ))),
         }
+    }
+
+    /// The user whose namespace it is, if `skein user add` has made it.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.find("NetworkPolicy", skein_users::space::GUARD)?["metadata"]["labels"][skein_users::USER_LABEL].as_str()
     }
 
     /// The Secret with its record.

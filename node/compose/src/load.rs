@@ -38,6 +38,8 @@ pub struct Options {
     pub folder: Option<PathBuf>,
     /// `-p`.
     pub name: Option<String>,
+    /// The name that the project runs under, whatever else names it: its user has only certain namespaces.
+    pub runs_as: Option<String>,
     /// `--profile`.
     pub profiles: Vec<String>,
     /// The services that the command names. Their profiles are active too.
@@ -67,8 +69,8 @@ pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Vec<Problem
 /// When it is invalid, or nothing tells it.
 pub fn name(options: &Options, files: &dyn Files) -> Result<String, Vec<Problem>> {
     let mut loader = Loader::new(options, files);
-    let name = match options.name.as_ref().or(options.shell.get("COMPOSE_PROJECT_NAME")).filter(|name| !name.is_empty())
-    {
+    let given = options.runs_as.as_ref().or(options.name.as_ref()).or(options.shell.get("COMPOSE_PROJECT_NAME"));
+    let name = match given.filter(|name| !name.is_empty()) {
         Some(name) => loader.checked_name(name),
         None => loader.start().map(|start| start.name),
     };
@@ -190,7 +192,8 @@ impl<'a> Loader<'a> {
     }
 
     fn project_name(&mut self, documents: &[(PathBuf, Node)], folder: &Path, variables: &Variables) -> Option<String> {
-        let given = self.options.name.as_ref().or(variables.get("COMPOSE_PROJECT_NAME"));
+        let Options { runs_as, name, .. } = self.options;
+        let given = runs_as.as_ref().or(name.as_ref()).or(variables.get("COMPOSE_PROJECT_NAME"));
         if let Some(name) = given.filter(|name| !name.is_empty()) {
             return self.checked_name(name);
         }

@@ -318,8 +318,14 @@ fn ports(cluster: &Cluster, workload: &Value) -> Vec<Port> {
     };
     let mut all = Vec::new();
     for service in cluster.own().filter(|one| one["kind"] == "Service" && owner_of(one) == Some(name_of(workload))) {
-        let field = if service["spec"]["type"] == "LoadBalancer" { "port" } else { "nodePort" };
-        all.extend(service["spec"]["ports"].items().iter().filter_map(|entry| port(entry, field, "targetPort", None)));
+        let awaited = annotation(service, crate::names::WAITS_FOR_PORTS).unwrap_or("");
+        for entry in service["spec"]["ports"].items() {
+            // A port that it waits for leads to somebody else.
+            let name = format!("{}/{}", entry["protocol"].text(), entry["port"]);
+            let is_awaited = awaited.split(',').any(|other| other.eq_ignore_ascii_case(&name));
+            let has_port = service["spec"]["type"] == "LoadBalancer" && !is_awaited;
+            all.extend(port(entry, if has_port { "port" } else { "nodePort" }, "targetPort", None));
+        }
     }
     let host = cluster.pods(name_of(workload)).first().and_then(|pod| pod["status"]["hostIP"].as_str());
     let own = workload["spec"]["template"]["spec"]["containers"][0]["ports"].items().iter();

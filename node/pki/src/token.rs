@@ -47,6 +47,9 @@ pub struct Claims {
     /// Set for service account tokens.
     #[serde(rename = "kubernetes.io", default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountClaims>,
+    /// The id of the phone that it was issued to, or that asked for it. It ends when that phone is signed out.
+    #[serde(rename = "skein.dev/phone", default, skip_serializing_if = "Option::is_none")]
+    pub phone: Option<String>,
 }
 
 /// The objects that a service account token is bound to.
@@ -102,6 +105,7 @@ impl Claims {
             jti: String::new(),
             groups,
             account: None,
+            phone: None,
         }
     }
 }

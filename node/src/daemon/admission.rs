@@ -298,10 +298,12 @@ impl AdmissionService {
     ) -> Result<String, AdmissionError> {
         let hash = self.token_hash(cluster, secret)?;
         // Without a valid token, a caller learns nothing about the members.
-        self.client_token(hash).await?;
+        let known = self.client_token(hash).await?;
         let failed = |why: String| AdmissionError::Unavailable(why);
         let api = self.api.get().ok_or_else(|| failed("this member is just starting; try again".into()))?;
-        clients::check(api, user).await.map_err(|status| AdmissionError::Name(status.message))?;
+        if !known.spec.grant.as_deref().is_some_and(clients::is_personal) {
+            clients::check(api, user).await.map_err(|status| AdmissionError::Name(status.message))?;
+        }
         let grant = self.use_client_token(hash).await?;
         let token = id_of(&hash);
         let joiner = clients::Enrollee { node: stranger, token: &token, user };

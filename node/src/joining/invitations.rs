@@ -16,7 +16,7 @@ use crate::daemon::token::JoinToken;
 /// The number of wrong guesses, from any source, that ends an invitation.
 pub const TRIES: u8 = 3;
 /// The most invitations that one member has open at a time; one more is refused.
-pub const MAX_INVITATIONS: usize = 16;
+pub const MAX_INVITATIONS: usize = 64;
 /// The timeout of an exchange. Timing out counts as a wrong guess.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(30);
 /// The maximum number of joiners recorded per code.

@@ -3,7 +3,7 @@
 import { tell } from './dialogs.js';
 import { difference } from './diff.js';
 import { h } from './dom.js';
-import { may } from './facts.js';
+import { allowed, may } from './facts.js';
 import { outcome, step, textField, working } from './form.js';
 import { button, crumbs, empty, foldable, labelled, linkButton, loading, notes, pageState } from './parts.js';
 import { stateWord, top } from './parts.js';
@@ -32,6 +32,8 @@ export const deployLink = () => mayDeploy() && linkButton('Deploy', link('deploy
 export function deployPage() {
   const compose = { project: '', home: '', ignore: '', variables: '' };
   const state = pageState('deploy', { text: '', version: 0, namespace: ownNamespace(), ...compose });
+  // Who may not make a namespace can deploy a Compose file only into their own.
+  if (!state.text && allowed('create', DEPLOYMENTS) === false) state.project ||= ownNamespace();
   const isAllowed = Boolean(state.text) || mayDeploy();
   const refusal = isAllowed === undefined ? loading() : empty('You may not deploy now', 'The role “edit” allows that.');
   const content = state.rows ? previewStep(state, DEPLOYING) : textStep(state);

@@ -1,6 +1,6 @@
 // What surrounds every page: the navigation, the theme, and the notices of a silent machine or a missing sign-in.
 
-import { NO_RELAY } from './api.js';
+import { NO_RELAY, request } from './api.js';
 import { h, icon } from './dom.js';
 import { draw } from './drawing.js';
 import { button, command } from './parts.js';
@@ -8,13 +8,14 @@ import { link } from './routes.js';
 import { openSearch } from './search.js';
 import { isDirect, leave, session } from './session.js';
 import { cluster, currentMachine, lookFrom, otherMachines } from './status.js';
+import { SIGN_OUT_PATH } from './users.js';
 import { clock, count } from './words.js';
 
 /** How many other machines are offered when one is silent. */
 const OFFERED_LIMIT = 4;
 const THEME_ITEM = 'skein.theme';
 
-const TITLES = ['Now', 'Workloads', 'Machines', 'Services', 'Volumes', 'Events', 'History', 'Objects'];
+const TITLES = ['Now', 'Workloads', 'Machines', 'Services', 'Volumes', 'Events', 'History', 'Objects', 'Users'];
 /** How many of them fit into a phone's bar. The others are icons at its top. */
 const BAR_LIMIT = 6;
 
@@ -31,7 +32,12 @@ function switchTheme() {
   localStorage.setItem(THEME_ITEM, root.dataset.theme);
 }
 
+/** The browser forgets its credential even if the cluster cannot be told. */
 function signOutNow() {
+  request(SIGN_OUT_PATH, { method: 'POST', body: {} }).catch(({ message }) => {
+    session.reason += ` The cluster may still accept it: ${message}`;
+    draw();
+  });
   leave();
   draw();
 }

@@ -21,6 +21,7 @@ import { servicesPage } from './services.js';
 import { codeInAddress, session, signIn } from './session.js';
 import { cluster, pollStatus } from './status.js';
 import { trashPage } from './trash.js';
+import { usersPage } from './users.js';
 import { volumePage, volumesPage } from './volumes.js';
 import { workloadPage } from './workload.js';
 import { workloadsPage } from './workloads.js';
@@ -43,6 +44,7 @@ const VIEWS = new Map([
   ['trash', [trashPage, 'history']],
   ['objects', [objectsPage, 'objects']],
   ['object', [objectPage, 'objects']],
+  ['users', [usersPage, 'users']],
   ['deploy', [deployPage, 'workloads']],
 ]);
 

@@ -6,6 +6,8 @@
 //! - A code works once, since its key is removed by a conditional write before the token is made. The two sides of a
 //!   partition may each take it once.
 //! - The token is the asker's own, and ends no later than the credential that asked: a phone cannot prolong itself.
+//! - The token names the phone by the beginning of that hash, which is known with the code. So `skein ui` can print the command
+//!   that signs this phone out and no other.
 
 use sha2::{Digest as _, Sha256};
 
@@ -19,11 +21,19 @@ pub const CODE_TTL_S: u64 = 10 * 60;
 pub const TOKEN_TTL_S: u64 = 30 * 24 * 3600;
 /// The most codes that wait at once. Each user has one at most.
 pub const MAX_OFFERS: usize = 64;
+/// The length of a phone's id.
+const ID_DIGITS: usize = 10;
 
 /// The key under which a code's offer is stored.
 #[must_use]
 pub fn key(code: &str) -> String {
     format!("{:x}", Sha256::digest(code))
+}
+
+/// The id of the phone that signs in under a key.
+#[must_use]
+pub fn id(key: &str) -> &str {
+    key.get(..ID_DIGITS).unwrap_or(key)
 }
 
 /// The audience of an offer for a token that ends at `end_s`.

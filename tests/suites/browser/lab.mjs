@@ -46,7 +46,7 @@ export function apiOf(origin, key) {
 const input = createInterface({ input: process.stdin });
 const answers = input[Symbol.asyncIterator]();
 
-/** Has the lab cause a fault: `partition`, `heal`, `stop h1`, `start h1` or `revoke admin`. */
+/** Has the lab cause a fault: `partition`, `heal`, `stop h1` or `start h1`. */
 export async function fault(name) {
   console.log(`@${name}`);
   const { value } = await answers.next();

@@ -52,7 +52,7 @@ const STEPS = [
   ...atWork('desk', 'admin', 1280),
   // The short case has only the last, which needs none of the others.
   ...atWork('phone', 'phone', 390).slice(IS_LONG ? 0 : -1),
-  ['a revoked phone is signed out', users.phoneIsRevoked],
+  ['the list of users has the phone, and signs it out', users.phoneIsRevoked],
   ['view sees all that, and no button that would fail', users.viewerAtWork],
   ['a partition appears and heals', faults.partition],
   ['merge conflicts are settled by buttons', faults.merges],

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import { IS_LONG, fault, until } from './lab.mjs';
+import { IS_LONG, until } from './lab.mjs';
 import { APPS, MARKUP } from './objects.mjs';
 
 /** The buttons that change nothing. */
@@ -26,7 +26,8 @@ const WORK_PAGES = [
   ['deploy', '.empty', 'You may not deploy'],
   ['objects/Deployment', '.objects li', 'blog'],
   ['object/Deployment/desk/blog', '.yaml', 'image: bb:1'],
-  ['object/Secret/desk/keys', '.empty', 'You may not'],
+  ['object/Secret/desk/keys', '.empty', 'Ask an administrator for a role that allows it.'],
+  ['users', '.users li', 'view everywhere'],
   ['workload/Deployment/desk/blog', '.facts dd', 'Secret keys'],
   ['history', '.timeline li', 'blog'],
   ['trash', '.trash li', 'texts'],
@@ -103,9 +104,16 @@ export async function phoneSignsIn(test) {
   await second.close();
 }
 
-export async function phoneIsRevoked({ phone }) {
+export async function phoneIsRevoked({ phone, admin }) {
+  await phone.go('users');
+  await phone.sees('.users li', 'edit in shop');
+  await phone.look('phone-users');
+  await admin.go('users');
+  await admin.sees('.users li', 'phone:');
+  await admin.look('users');
   phone.expectedStatus = 401;
-  await fault('revoke admin');
+  await admin.press('Sign this phone out');
+  await admin.answer('Sign out');
   await phone.sees('main', 'signed out', 'revoked');
   await phone.close();
 }

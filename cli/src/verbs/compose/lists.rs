@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use skein_compose::Cluster;
 use skein_compose::progress::{self, Stage};
-use skein_compose::{Cluster, Record};
 
-use super::refresh;
+use super::{confined, refresh};
 use crate::args::compose::{Listing, PortFlags};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -37,7 +37,7 @@ fn show<const N: usize>(
 /// Runs `ls`.
 pub(super) async fn ls(client: &Client, all: bool, how: &Listing) -> Result<(), Failure> {
     let mut rows = Vec::new();
-    for record in client.get(Record::ALL).await?["items"].as_array().into_iter().flatten().filter_map(Record::of) {
+    for record in Box::pin(confined::records(client)).await? {
         let mut cluster = Cluster::new(&record.project);
         refresh(client, &mut cluster).await?;
         let mut counts = BTreeMap::<&str, usize>::new();

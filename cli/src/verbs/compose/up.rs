@@ -79,7 +79,7 @@ pub(super) async fn up(client: &Client, options: &Options, flags: &UpFlags, show
         let limit = flags.wait_timeout.filter(|seconds| *seconds > 0).map(Duration::from_secs);
         wait(client, &mut cluster, &planned.services, flags.wait, limit, shown).await?;
         cluster = read(client, &project.name).await?;
-        tell(&cluster, &project.name, &status.machine)?;
+        tell(&cluster, &project.name, &answering(&cluster, &status))?;
         look::warn_of_troubles(client, &cluster).await?;
         if aborts {
             let (named, mut seen) = (Vec::from_iter(project.select(&flags.creating.services, false)), cluster.clone());
@@ -357,6 +357,14 @@ fn lines(services: &[Service]) -> Vec<String> {
         table.rows.push(vec![service.service.clone(), machines.join(" "), service.status.clone()]);
     }
     table.lines()
+}
+
+/// The machine that answers. A user who may not read the Nodes gets its address, which [`tell`] could not look up.
+fn answering(cluster: &Cluster, status: &Status) -> String {
+    let machine = status.machines.iter().find(|machine| machine.name == status.machine);
+    let address = machine.and_then(|machine| machine.api.parse::<SocketAddr>().ok());
+    let address = address.filter(|_| cluster.address(&status.machine).is_none());
+    address.map_or_else(|| status.machine.clone(), |address| address.ip().to_string())
 }
 
 /// The addresses to open, and what would survive.

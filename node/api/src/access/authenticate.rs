@@ -10,7 +10,7 @@ use super::super::shell::{Shell, now_ms};
 use super::credential::Credential;
 
 /// The administrator's name: the user of the one token that never expires.
-pub const ADMIN: &str = "admin";
+pub const ADMIN: &str = skein_users::ADMIN;
 /// The user of requests on the Unix socket, which only the owner of the data directory can open.
 pub const ROOT: &str = "root";
 

@@ -51,7 +51,8 @@ impl Credential {
             },
         };
         let known = shell.known.now(&*shell.backend).await?;
-        let revoked = known.is_revoked(user, issued_s);
+        let revoked =
+            known.revoked.covers(user, issued_s) || self.phone().is_some_and(|id| known.revoked.covers_phone(id));
         Ok(if revoked { Err(format!("earlier credentials of {user} have been revoked")) } else { Ok(()) })
     }
 
@@ -80,6 +81,11 @@ impl Credential {
         end_ms.map_or(RECHECK_INTERVAL, |end_ms| {
             RECHECK_INTERVAL.min(Duration::from_millis(end_ms.saturating_sub(now_ms())))
         })
+    }
+
+    /// The id of the phone that it belongs to.
+    pub(crate) fn phone(&self) -> Option<&str> {
+        if let Credential::Token(claims, _) = self { claims.phone.as_deref() } else { None }
     }
 
     pub(crate) fn epoch(&self) -> Option<&EpochId> {

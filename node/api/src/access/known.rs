@@ -1,14 +1,14 @@
 //! A cache of roles, bindings and revocations, compiled once per change, so that authorization is a lookup. A request
 //! sees every binding write acknowledged before it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 use skein_crdt_state::Kind;
 use skein_kube::authorize::{Objects, Policy};
 use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, ROLE_BINDINGS, ROLES, Resource};
-use skein_kube::time::parse_rfc3339;
+use skein_users::revocations::Revocations;
 use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -26,8 +26,8 @@ pub struct RbacSnapshot {
     /// Bindings created concurrently with the same name and different roles. Roles and subjects merge separately, so
     /// the result was never authorized: they grant nothing until an authorized user resolves the conflict.
     contested: BTreeSet<ApiRef>,
-    /// Per user: credentials issued up to this time (seconds since the Unix epoch) are revoked.
-    revoked_s: BTreeMap<String, u64>,
+    /// The users and phones whose credentials are revoked.
+    pub revoked: Revocations,
 }
 
 impl RbacSnapshot {
@@ -35,12 +35,6 @@ impl RbacSnapshot {
     #[must_use]
     pub fn is_contested(&self, binding: &ApiRef) -> bool {
         self.contested.contains(binding)
-    }
-
-    /// Whether a user's credential issued at that time is revoked.
-    #[must_use]
-    pub fn is_revoked(&self, user: &str, issued_s: u64) -> bool {
-        self.revoked_s.get(user).is_some_and(|until_s| issued_s <= *until_s)
     }
 }
 
@@ -160,7 +154,7 @@ async fn compile(backend: &dyn Backend) -> Result<RbacSnapshot, Stopped> {
     let role_bindings = all(&ROLE_BINDINGS).await?;
     let revoked =
         ApiRef { kind: Kind::new(CONFIG_MAPS.stored_kind), namespace: REVOKED.0.into(), name: REVOKED.1.into() };
-    let revoked_s = backend.get(revoked).await?.map(|map| revocations(&map.value)).unwrap_or_default();
+    let revoked = backend.get(revoked).await?.map(|map| Revocations::of(&map.value)).unwrap_or_default();
     let mut contested = BTreeSet::new();
     for resource in [&CLUSTER_ROLE_BINDINGS, &ROLE_BINDINGS] {
         contested.extend(backend.contested(resource.kind(), "roleRef").await?);
@@ -177,30 +171,16 @@ async fn compile(backend: &dyn Backend) -> Result<RbacSnapshot, Stopped> {
         roles: &values(&roles),
         role_bindings: &values(&role_bindings).into_iter().filter(counts).collect::<Vec<_>>(),
     });
-    Ok(RbacSnapshot { policy, contested, revoked_s })
+    Ok(RbacSnapshot { policy, contested, revoked })
 }
 
 fn values(objects: &[Arc<Rendered>]) -> Vec<&Value> {
     objects.iter().map(|object| &*object.value).collect()
 }
 
-/// Reads revocations. A value without a time that can be read revokes all that was ever issued: a mistake locks out, and
-/// never lets in.
-fn revocations(map: &Value) -> BTreeMap<String, u64> {
-    let mut revoked_s = BTreeMap::new();
-    for value in map["data"].as_object().into_iter().flatten().filter_map(|(_, value)| value.as_str()) {
-        let (time, user) = value.trim().split_once(' ').unwrap_or(("", value.trim()));
-        let until_s = parse_rfc3339(time).map_or(u64::MAX, |ms| ms / 1000);
-        let known: &mut u64 = revoked_s.entry(user.trim().to_owned()).or_default();
-        *known = until_s.max(*known);
-    }
-    revoked_s
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[tokio::test]
     async fn a_snapshot_is_not_cached_if_another_caller_drained_a_change_meanwhile() {
@@ -214,17 +194,5 @@ mod tests {
         };
         assert!(cache.current_or(overtaken).await.is_ok() && cache.current().is_none());
         assert!(cache.current_or(async { Ok(RbacSnapshot::default()) }).await.is_ok() && cache.current().is_some());
-    }
-
-    #[test]
-    fn what_was_issued_before_a_revocation_counts_no_more() {
-        let data = json!({"data": {
-            "a": "2026-01-31T12:00:00Z alice", "b": "2025-01-31T12:00:00Z alice", "c": "soon bob", "d": "carol",
-        }});
-        let known = RbacSnapshot { revoked_s: revocations(&data), ..RbacSnapshot::default() };
-        let at_s = parse_rfc3339("2026-01-31T12:00:00Z").unwrap_or_default() / 1000;
-        assert!(known.is_revoked("alice", at_s) && !known.is_revoked("alice", at_s + 1));
-        assert!(known.is_revoked("bob", u64::MAX) && known.is_revoked("carol", at_s));
-        assert!(!known.is_revoked("dave", 0));
     }
 }

@@ -1,4 +1,4 @@
-//! Makes a phone's one-time code, and trades it for a token. [`skein_web::phone`] has the rules.
+//! Makes a phone's one-time code, trades it for a token, and signs the phone out. [`skein_web::phone`] has the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,18 +8,18 @@ use axum::http::{Method, Request, StatusCode};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skein_kube::status::Status;
+use skein_model::release::FOURTH_RELEASE;
 use skein_pki::token::Claims;
+use skein_users::credentials::Kind;
+use skein_users::revocations::PHONE_PREFIX;
 use skein_web::phone::{self, CODE_TTL_S, MAX_OFFERS, OFFERS, TOKEN_TTL_S};
 
 use super::{ask, body, no_randomness, random};
-use crate::access::Caller;
-use crate::access::authenticate::master;
 use crate::access::credential::Credential;
 use crate::answer::{Answer, json_answer, too_many};
 use crate::shell::{Call, Origin, Shell, now_ms};
+use crate::{access, users};
 
-/// The user who writes the offers.
-const WRITER: &str = "system:skein";
 /// The largest request to sign in, in bytes. Anyone may send one.
 const SIGN_IN_BYTES_LIMIT: usize = 256;
 /// How often a write that lost a race is tried, and the pause between.
@@ -31,16 +31,26 @@ struct SignInRequest {
     code: String,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SignOutRequest {
+    /// `phone:ID`. Without it, the phone that asks.
+    phone: Option<String>,
+}
+
 /// Makes a code for the caller, in place of the caller's last.
 pub(super) async fn offer(shell: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
     let user = &call.caller.user;
     // Such a token would outlast the account, or the right to impersonate.
     if call.caller.by.is_some() || user.name.starts_with("system:") {
         return Err(Status::new(403, "Forbidden", "a phone signs in only as a user, without impersonation"));
+    } else if call.credential.phone().is_some() {
+        return Err(Status::new(403, "Forbidden", "a phone signs no other in, which would outlast its signing out"));
     }
     let (code, now_s) = (random()?, now_ms() / 1000);
     let (key, end_s) = (phone::key(&code), within(shell, &call.credential, now_s + TOKEN_TTL_S));
     let mut claims = Claims::of_user(&user.name, user.groups.clone(), now_s, CODE_TTL_S);
+    users::record(shell, phone::id(&key), Kind::PhoneCode, &Claims { exp: end_s, ..claims.clone() }).await?;
     (claims.aud, claims.exp) = (vec![phone::audience(&key, end_s)], claims.exp.min(end_s));
     let offer = shell.identity.tokens().sign(claims).map_err(no_randomness)?;
     let is_of_another =
@@ -54,7 +64,27 @@ pub(super) async fn offer(shell: &Arc<Shell>, call: &Call) -> Result<Value, Stat
         Ok(())
     };
     edit(shell, add).await?;
-    Ok(json!({"code": code, "ttlSeconds": end_s.saturating_sub(now_s)}))
+    // An earlier release knows only the revocations of users.
+    let name = (shell.backend.release().await? >= FOURTH_RELEASE).then(|| format!("{PHONE_PREFIX}{}", phone::id(&key)));
+    Ok(json!({"code": code, "ttlSeconds": end_s.saturating_sub(now_s), "phone": name}))
+}
+
+/// Revokes one of the caller's phones, or anybody's if the caller may post to this path.
+pub(super) async fn sign_out(shell: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+    let SignOutRequest { phone } = body(&call.body)?;
+    let id = phone.as_deref().map_or(call.credential.phone(), |name| name.strip_prefix(PHONE_PREFIX));
+    let (known, records) = (shell.known.now(&*shell.backend).await?, users::records(shell).await?);
+    let caller = &call.caller.user;
+    let may_all = known.policy.allows(caller, &access::path_action(&call.method, call.path())).is_some();
+    let found = id.and_then(|id| Some((id, records.user_of_phone(id)?)));
+    let absent = || Status::new(404, "NotFound", "there is no such phone that you may sign out; see skein user ls");
+    let (id, user) = found.filter(|(_, user)| may_all || *user == caller.name).ok_or_else(absent)?;
+    if shell.backend.release().await? < FOURTH_RELEASE {
+        let why = format!("machines before version 0.4 would still let it in; on a node, run: skein revoke {user}");
+        return Err(Status::new(409, "Conflict", why));
+    }
+    users::note_revocation(shell, &users::own_call(), &format!("{PHONE_PREFIX}{id}")).await?;
+    Ok(json!({"user": user}))
 }
 
 /// Whether a request is one that [`sign_in`] answers.
@@ -80,9 +110,11 @@ pub(crate) async fn sign_in(shell: &Arc<Shell>, origin: Origin, sent: Body) -> R
     let end_s = phone::end_s(&offered.aud, &key).ok_or_else(refusal)?;
     // It counts as issued with the code, so that a revocation since then ends it.
     let mut claims = Claims::of_user(&offered.sub, offered.groups, offered.iat, end_s.saturating_sub(offered.iat));
+    claims.phone = Some(phone::id(&key).to_owned());
     let credential = Credential::Token(Box::new(claims.clone()), epoch);
     credential.check(shell).await?.map_err(|_| refusal())?;
     claims.exp = within(shell, &credential, end_s);
+    users::record(shell, phone::id(&key), Kind::Phone, &claims).await?;
     let token = shell.identity.tokens().sign(claims).map_err(no_randomness)?;
     Ok(json_answer(StatusCode::OK, &json!({"key": token})))
 }
@@ -98,7 +130,7 @@ async fn edit<T>(
     shell: &Arc<Shell>,
     change: impl Fn(&mut Map<String, Value>) -> Result<T, Status>,
 ) -> Result<T, Status> {
-    let call = Call { caller: Caller::of(master(WRITER)), ..Call::of_daemon(WRITER, "skein") };
+    let call = users::own_call();
     let (namespace, name) = OFFERS;
     let list = format!("/api/v1/namespaces/{namespace}/configmaps");
     let path = format!("{list}/{name}");

@@ -12,6 +12,7 @@ use crate::client::World;
 
 /// A member's API state, as admission uses it.
 fn shell(world: &World) -> Arc<Shell> {
+    world.fake.put("Namespace", "", "kube-system", &json!({}));
     let (fake, metrics, identity) = (world.fake.clone(), world.metrics.clone(), world.identity.clone());
     Arc::new(Shell::new(fake, metrics, identity, "home".to_owned(), Box::new(|| "https://127.0.0.1:7443".to_owned())))
 }
@@ -30,7 +31,6 @@ async fn nobody_new_is_called_as_the_administrator_is() {
         assert_eq!(got.status.as_u16(), 400, "{name}");
     }
     check(&shell, "alice").await.unwrap();
-    world.fake.put("Namespace", "", "kube-system", &json!({}));
     let got = world.socket("POST", "/skein/v1/revoke").json(&json!({"user": "admin"})).send().await;
     assert_eq!(got.status.as_u16(), 200, "what an earlier version gave out can be taken back: {}", got.text);
 }

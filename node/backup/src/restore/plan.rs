@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use skein_users::credentials::RECORDS_NAME;
 use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 
 use super::claims::{Homes, class_of, pin, pods_using, volume_of};
@@ -235,7 +236,7 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
         };
         keep_addresses(&mut object, live);
         let fields = differences(&object.value, &live.value);
-        if fields.is_empty() || lists_revocations(&object) {
+        if fields.is_empty() || lists_credentials(&object) {
             continue;
         } else if now.locks.contains(&live.uid) {
             let why = "a program keeps its lock there, and would get an earlier leader; to restore it, delete it first";
@@ -302,9 +303,9 @@ fn selected(restore: &Restore, selection: &Selection, live: &[Object]) -> Result
     Ok(objects)
 }
 
-/// The list of revoked users is never replaced, since an older one would make their credentials valid again.
-fn lists_revocations(object: &Object) -> bool {
-    is_note(object, REVOKED_NAME)
+/// These lists are never replaced: an older one would make revoked credentials valid again, or hide newer ones from `skein user ls`.
+fn lists_credentials(object: &Object) -> bool {
+    is_note(object, REVOKED_NAME) || is_note(object, RECORDS_NAME)
 }
 
 /// Whether it is skein's own ConfigMap of this name.

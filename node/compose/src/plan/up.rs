@@ -132,9 +132,15 @@ pub fn record(project: &Project, files: &dyn Files, cluster: &Cluster, request: 
         Some(record) if cluster.own().next().is_some() => {
             let Record { project, owner, places, .. } = record;
             let places = places.join(" and ");
-            return Err(Problem::plain(format!(
-                "the project {project} is {owner}'s, from {places}; choose another name with -p, or if it is the same, add --adopt"
-            )));
+            return Err(Problem::plain(match cluster.user() {
+                None => format!(
+                    "the project {project} is {owner}'s, from {places}; choose another name with -p, or if it is the same, add --adopt"
+                ),
+                Some(_) => format!(
+                    "a namespace holds one project, and {project} has the one from {places}; if it is the same, add --adopt; \
+                     to delete it with its volumes: skein compose -p {project} down -v"
+                ),
+            }));
         }
         _ => Record {
             project: project.name.clone(),
@@ -245,7 +251,7 @@ pub fn up(
     translation.warnings.extend(report.finish()?);
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": cluster.namespace}});
     Ok(Up {
-        namespace: old.is_none().then_some(namespace),
+        namespace: (old.is_none() && cluster.user().is_none()).then_some(namespace),
         trials,
         steps,
         services: services.into_iter().collect(),

@@ -63,7 +63,9 @@ impl<'a> Translator<'a> {
                 self.warn(&format!("networks.{key}"), "the other project must call it external too, to share it");
             }
             let members = json!({"matchLabels": {self.member_label(key): "true"}});
-            let peers = json!([{"podSelector": members, "namespaceSelector": self.shared(key).map(|_| json!({}))}]);
+            // The users of `skein user add` share no network, although they all run the same file.
+            let namespaces = self.shared(key).map(|_| skein_users::space::namespaces_of(self.setting.cluster.user()));
+            let peers = json!([{"podSelector": members, "namespaceSelector": namespaces}]);
             let mut policy = self.object("NetworkPolicy", &label(key), None);
             policy["spec"] = json!({"podSelector": members, "policyTypes": ["Ingress"], "ingress": [{"from": peers}]});
             if has_internal {

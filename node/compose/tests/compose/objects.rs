@@ -127,7 +127,8 @@ fn an_internal_network_lets_nothing_in_or_out() {
     let inner = world.get("NetworkPolicy", "inner")["spec"].clone();
     assert_eq!((&inner["ingress"], &inner["egress"]), (&json!([{"from": members}]), &json!([{"to": members}])));
     let proxy = world.get("NetworkPolicy", "proxy")["spec"].clone();
-    assert_eq!((&proxy["ingress"][0]["from"][0]["namespaceSelector"], &proxy["egress"]), (&json!({}), &json!([{}])));
+    let of_no_user = json!({"matchExpressions": [{"key": "skein.dev/user", "operator": "DoesNotExist"}]});
+    assert_eq!((&proxy["ingress"][0]["from"][0]["namespaceSelector"], &proxy["egress"]), (&of_no_user, &json!([{}])));
     assert_eq!(
         world.get("NetworkPolicy", "web--ports")["spec"]["ingress"],
         json!([{"ports": [{"port": 8000, "protocol": "TCP"}]}])

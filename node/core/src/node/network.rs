@@ -20,7 +20,7 @@ use skein_model::custom::is_custom;
 use skein_model::network::action::Action;
 use skein_model::network::address::{API_SERVICE, Refusal, ServiceAllocator};
 use skein_model::network::endpoints::{Endpoints, NameIn};
-use skein_model::network::exposure::Exposure;
+use skein_model::network::exposure::{Exposure, without_foreign_names};
 use skein_model::network::ingress::{CLASS_KIND, INGRESS_KIND};
 use skein_model::network::lan;
 use skein_model::network::names::Zone;
@@ -463,7 +463,9 @@ impl Node {
         self.store.next_incarnation(&self.store.next_incarnation(&namespace).name_of_child(&Kind::new(kind), name))
     }
 
-    fn network_event(&mut self, now: Now, about: &ObjectKey, reason: &str, message: String) {
+    fn network_event(&mut self, now: Now, about: &ObjectKey, reason: &str, mut message: String) {
+        // Whoever may read this namespace reads the event. `skein status` has the names for those who may know them.
+        message = without_foreign_names(&message, |_, namespace| about.namespace().is_none_or(|own| own == namespace));
         self.event(Event {
             kind: about.kind().to_string(),
             namespace: about.namespace().unwrap_or_default().to_owned(),

@@ -61,6 +61,22 @@ pub struct Exposure {
     pub unusable: Option<SettingsError>,
 }
 
+/// A message without the names of the Services and Ingresses that its reader must not know, such as the one that has a port.
+/// `is_visible` gets the kind and the namespace of each that it names as `Service NAMESPACE/NAME`.
+pub fn without_foreign_names(text: &str, mut is_visible: impl FnMut(&str, &str) -> bool) -> String {
+    let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
+    for place in 1..words.len() {
+        let Some(kind) = ["Service", "Ingress"].into_iter().find(|kind| words[place - 1].ends_with(kind)) else {
+            continue;
+        };
+        let name = words[place].trim_end_matches(|last: char| !last.is_alphanumeric());
+        if name.split_once('/').is_some_and(|(namespace, _)| !is_visible(kind, namespace)) {
+            words[place] = words[place].replacen(name, "(of another namespace)", 1);
+        }
+    }
+    words.join(" ")
+}
+
 /// The ports that an Ingress needs.
 #[must_use]
 pub fn ports_of_ingress(ingress: &Value) -> BTreeSet<NodePort> {

@@ -207,7 +207,9 @@ impl NetworkPlanner {
                 has_docker_dns: pod.has_docker_dns,
             })
         });
-        let policies = from.policies.of_node(from.node_name, from.endpoints);
+        let peers = from.members.iter().filter_map(|(id, status)| peer(from, id, status));
+        let peers: Vec<Peer> = peers.take(PEERS_LIMIT).collect();
+        let policies = from.policies.of_node(from.node_name, from.endpoints, &visitors(from, &peers));
         let plan = Plan {
             node: plan::Node {
                 address: address_of_node(&subnet),
@@ -217,7 +219,7 @@ impl NetworkPlanner {
                 mtu: from.host.mtu,
                 names_port: from.host.names_port,
             },
-            peers: from.members.iter().filter_map(|(id, status)| peer(from, id, status)).take(PEERS_LIMIT).collect(),
+            peers,
             pods: pods.collect(),
             outside: Outside {
                 addresses: self.lan_addresses(from),
@@ -282,6 +284,12 @@ fn spared(
     led.extend(host_ports.iter().map(|port| (port.protocol, port.port)));
     led.retain(|port| !from.older.host_ports.contains(port));
     from.host.inner_listeners.iter().copied().filter(|(_, protocol, port)| led.contains(&(*protocol, *port))).collect()
+}
+
+/// The addresses that are no pod's: the other nodes' own in the pod network, and all outside it.
+fn visitors(from: &Sources<'_>, peers: &[Peer]) -> plan::Peers {
+    let outside = plan::Block { range: Ipv4Net::default(), except: vec![from.range.whole()] };
+    plan::Peers { addresses: peers.iter().map(|peer| peer.address).collect(), blocks: vec![outside] }
 }
 
 /// Another node, if it has a tunnel and a subnet of its own.

@@ -15,6 +15,10 @@ use super::plan::{Allowed, Block, Name, Peers, Policy, PortRange, Protocol};
 use super::service::{number, protocol};
 use crate::objects::selector::LabelSelector;
 
+/// With this annotation set to `true`, a policy also admits all that is no pod: the Ingress proxies, and those who come to a published
+/// port. No `ipBlock` can say that, since each node has its address among those of its pods.
+const ADMIT_VISITORS: &str = "skein.dev/admit-visitors";
+
 /// The pods that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Group {
@@ -36,6 +40,8 @@ enum Within {
 enum Side {
     Pods(Group),
     Block(Block),
+    /// See [`ADMIT_VISITORS`].
+    Visitors,
 }
 
 /// A port of a rule.
@@ -124,9 +130,9 @@ impl Policies {
         within.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The policies for a node's pods.
+    /// The policies for a node's pods. `visitors` are the addresses that are no pod's.
     #[must_use]
-    pub fn of_node(&self, node: &str, all: &Endpoints) -> Vec<Policy> {
+    pub fn of_node(&self, node: &str, all: &Endpoints, visitors: &Peers) -> Vec<Policy> {
         let mut policies = Vec::new();
         for (name, spec) in &self.policies {
             let selected = self.pods(&spec.selected, all).filter(|pod| *pod.node == *node);
@@ -142,7 +148,7 @@ impl Policies {
                 let Ok(name) = Name::new(format!("{}/{}{further}", name.0, name.1)) else { continue };
                 policies.push(Policy {
                     name,
-                    ingress: spec.ingress.as_ref().map(|rules| self.ingress(rules, pods[0], all)),
+                    ingress: spec.ingress.as_ref().map(|rules| self.ingress(rules, pods[0], all, visitors)),
                     egress: spec.egress.as_ref().map(|rules| self.egress(rules, all)),
                     pods: pods.iter().map(|pod| pod.address).collect(),
                 });
@@ -151,12 +157,14 @@ impl Policies {
         policies
     }
 
-    fn ingress(&self, rules: &[Rule], pod: &PodFacts, all: &Endpoints) -> Vec<Allowed> {
+    fn ingress(&self, rules: &[Rule], pod: &PodFacts, all: &Endpoints, visitors: &Peers) -> Vec<Allowed> {
         let allowed = rules.iter().filter_map(|rule| {
             let ports: Vec<PortRange> = rule.ports.iter().filter_map(|port| port.at(pod)).collect();
             // A rule for a port that the pod does not have allows nothing.
             let is_void = ports.is_empty() && !rule.ports.is_empty();
-            (!is_void).then(|| Allowed { peers: self.peers(&rule.sides, all), ports })
+            let peers =
+                if rule.sides == [Side::Visitors] { Some(visitors.clone()) } else { self.peers(&rule.sides, all) };
+            (!is_void).then_some(Allowed { peers, ports })
         });
         allowed.collect()
     }
@@ -263,6 +271,7 @@ impl Policies {
             speaking.iter().flat_map(|(_, spec)| spec.ingress.iter().flatten()).filter(is_open).collect();
         let admits = |side: &Side, address: Option<Ipv4Addr>| match side {
             Side::Pods(_) => false,
+            Side::Visitors => true,
             Side::Block(block) => address.is_none_or(|address| {
                 block.range.contains(&address) && !block.except.iter().any(|less| less.contains(&address))
             }),
@@ -280,6 +289,7 @@ impl Policies {
     fn is_side(&self, sides: &[Side], (name, pod): (&NameIn, &PodFacts)) -> bool {
         let is_one = |side: &Side| match side {
             Side::Pods(group) => self.has(group, name),
+            Side::Visitors => pod.host_network,
             Side::Block(block) => {
                 block.range.contains(&pod.address) && !block.except.iter().any(|less| less.contains(&pod.address))
             }
@@ -305,15 +315,17 @@ impl Spec {
         let types = elements(&spec["policyTypes"]).filter_map(Value::as_str).collect::<Vec<_>>();
         // `policyTypes` defaults to Ingress, plus Egress if there is an egress rule.
         let has_type = |name: &str, by_default: bool| if types.is_empty() { by_default } else { types.contains(&name) };
-        let rules =
-            |field: &str, side: &str| elements(&spec[field]).map(|rule| Rule::of(namespace, rule, side)).collect();
+        let rules = |field: &'static str, side| elements(&spec[field]).map(move |rule| Rule::of(namespace, rule, side));
+        let admits_visitors = policy["metadata"]["annotations"][ADMIT_VISITORS] == "true";
+        let visitors = admits_visitors.then(|| Rule { sides: vec![Side::Visitors], ports: Vec::new() });
         Spec {
             selected: Group {
                 within: Within::Namespace(namespace.clone()),
                 pods: LabelSelector::of(&spec["podSelector"]),
             },
-            ingress: has_type("Ingress", true).then(|| rules("ingress", "from")),
-            egress: has_type("Egress", elements(&spec["egress"]).next().is_some()).then(|| rules("egress", "to")),
+            ingress: has_type("Ingress", true).then(|| rules("ingress", "from").chain(visitors).collect()),
+            egress: has_type("Egress", elements(&spec["egress"]).next().is_some())
+                .then(|| rules("egress", "to").collect()),
         }
     }
 

@@ -42,13 +42,17 @@ impl World {
     }
 
     fn plan(&self) -> Vec<Policy> {
-        self.policies.of_node("n1", &self.pods)
+        self.policies.of_node("n1", &self.pods, &visitors())
     }
 
     fn is_refused(&self, from: (&str, &str), to: (&str, &str), port: u16) -> bool {
         let name = |(namespace, name): (&str, &str)| (namespace.into(), name.into());
         !self.policies.between(&name(from), &name(to), (Protocol::Tcp, port), &self.pods).is_empty()
     }
+}
+
+fn visitors() -> Peers {
+    Peers { addresses: vec![Ipv4Addr::new(10, 160, 2, 1)], blocks: Vec::new() }
 }
 
 fn at(port: u16) -> PortRange {
@@ -121,7 +125,7 @@ fn a_port_with_a_name_is_the_one_that_each_pod_calls_so() {
 fn pods_of_other_nodes_are_none_of_this_ones_concern() {
     let mut world = World::new();
     world.policy(&json!({"podSelector": {}}));
-    assert!(world.policies.of_node("n2", &world.pods).is_empty());
+    assert!(world.policies.of_node("n2", &world.pods, &visitors()).is_empty());
 }
 
 #[test]
@@ -136,4 +140,15 @@ fn what_is_on_the_network_of_a_pods_own_node_reaches_it_despite_policies() {
         world.pods.pod(&("ops".into(), node.into()), pod);
         assert_eq!(world.is_refused(("ops", node), ("shop", "web"), 80), is_refused, "{node}");
     }
+}
+
+#[test]
+fn a_policy_that_admits_visitors_lets_in_what_is_no_pod_and_no_pod_more() {
+    let mut world = World::new();
+    let policy = json!({"metadata": {"annotations": {ADMIT_VISITORS: "true"}}, "spec": {"podSelector": {}}});
+    world.policies.policy(&("shop".into(), "p".into()), Some(&policy), &world.pods);
+    assert_eq!(world.plan()[0].ingress, Some(vec![Allowed { peers: Some(visitors()), ports: Vec::new() }]));
+    assert!(world.is_refused(("ops", "scraper"), ("shop", "web"), 8080));
+    let web: NameIn = ("shop".into(), "web".into());
+    assert_eq!(world.policies.against_visitors(&[None], &web, 8080, world.pods.get(&web).unwrap()), None);
 }

@@ -1,0 +1,81 @@
+//! Where a project runs whose user may not use the namespace of its name, as the users of `skein user add` may not. With the
+//! kubeconfig's namespace `ann`, the project `hw` becomes:
+//!
+//! 1. `ann`, if it was started there from this folder. It must not leave its volumes behind when it gets a namespace of its own.
+//! 2. `ann-hw`, if the user may use that.
+//! 3. `ann`, if files name the project. The record then keeps `up` and `down` from taking it for that of another folder. A name alone
+//!    never means it, or `-p hw down -v` would delete whatever runs there.
+
+use serde_json::{Value, json};
+use skein_compose::{Cluster, Options, Record};
+
+use super::{Disk, note};
+use crate::client::{Client, ClientError, Remote};
+use crate::failure::Failure;
+
+/// The name that a project runs under, if that is not its own.
+pub(super) async fn runs_as(client: &Client, options: &Options) -> Result<Option<String>, Failure> {
+    let Some(own) = own_namespace(client) else { return Ok(None) };
+    // The verb says what is wrong with the name.
+    let Ok(name) = skein_compose::name(options, &Disk) else { return Ok(None) };
+    let namespace = Cluster::new(&name).namespace;
+    if namespace == own || may_use(client, &namespace).await? || !may_use(client, own).await? {
+        return Ok(None);
+    }
+    let folder = skein_compose::folder(options, &Disk).filter(|_| options.name.is_none());
+    let record = record(client, own).await?;
+    if record.as_ref().zip(folder.as_ref()).is_some_and(|(record, folder)| record.is_from(folder)) {
+        return Ok(Some(own.to_owned()));
+    }
+    let further = format!("{own}-{namespace}");
+    if may_use(client, &further).await? {
+        return Ok(Some(further));
+    }
+    let request = format!("ask your administrator for: skein user add {own} --project {namespace}");
+    match (folder, record) {
+        (None, _) => {
+            let what = format!("you may use neither the namespace {namespace} nor {further}");
+            return Err(Failure::new(what).next(format!("name your own with -p {own}, or {request}")));
+        }
+        (Some(_), None) => {}
+        (Some(_), Some(Record { places, .. })) => note(format!(
+            "{name} has no namespace of its own, so this means the project {own}, from {}. To have both, {request}",
+            places.join(" and ")
+        )),
+    }
+    Ok(Some(own.to_owned()))
+}
+
+/// The records of all projects, or of those in the user's own namespaces.
+pub(super) async fn records(client: &Client) -> Result<Vec<Record>, Failure> {
+    let own = match (client.get(Record::ALL).await, own_namespace(client)) {
+        (Err(ClientError::Refused { code: 403, .. }), Some(own)) => own,
+        (all, _) => return Ok(all?["items"].as_array().into_iter().flatten().filter_map(Record::of).collect()),
+    };
+    let users = crate::verbs::user::read(client).await?.items;
+    let of_user = users.iter().find(|user| user.namespaces.iter().any(|namespace| namespace == own));
+    let mut records = Vec::new();
+    for namespace in of_user.map_or(&[own.to_owned()][..], |user| &user.namespaces) {
+        records.extend(record(client, namespace).await?);
+    }
+    Ok(records)
+}
+
+fn own_namespace(client: &Client) -> Option<&str> {
+    client.remote().map(Remote::namespace).filter(|namespace| !namespace.is_empty())
+}
+
+async fn record(client: &Client, namespace: &str) -> Result<Option<Record>, ClientError> {
+    match client.get(&Record::path(namespace)).await {
+        Err(ClientError::Refused { code: 404, .. }) => Ok(None),
+        secret => Ok(Record::of(&secret?)),
+    }
+}
+
+/// Every verb reads the project's Secrets.
+async fn may_use(client: &Client, namespace: &str) -> Result<bool, ClientError> {
+    let review =
+        json!({"spec": {"resourceAttributes": {"verb": "list", "resource": "secrets", "namespace": namespace}}});
+    let answer = client.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await?;
+    Ok(answer["status"]["allowed"] == Value::Bool(true))
+}

@@ -1,0 +1,224 @@
+//! The record of the credentials that were issued to users: a ConfigMap with one key for each. It holds no secret.
+//!
+//! 1. It only informs. A credential counts by its signature, so no node waits for a record before it lets a user in.
+//! 2. A record is written before its credential is handed out, so that none is missing from the list.
+//! 3. Each has a key of its own, so those of the two sides of a partition merge.
+//! 4. Users sign phones in by themselves. So phones have bounds of their own, and one that is signed out counts until it would have
+//!    expired: that also bounds the revocations that a user can cause.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::revocations::Revocations;
+
+/// The ConfigMap's name in `kube-system`.
+pub const RECORDS_NAME: &str = "skein-credentials";
+/// The most records of phones, and as many of the other kinds. A further credential is refused.
+const MAX_RECORDS: usize = 2048;
+/// The most records of one user's phones.
+const MAX_PHONES_OF_USER: usize = 64;
+/// For how long a record outlasts its credential, in seconds. The node that drops it may have a clock that is ahead.
+const SLACK_S: u64 = 24 * 3600;
+
+/// What a user was given.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Kind {
+    /// A kubeconfig with a token.
+    Token,
+    /// A kubeconfig with a client certificate.
+    Certificate,
+    /// The token of a phone.
+    Phone,
+    /// The code of a phone that has not signed in yet.
+    PhoneCode,
+}
+
+impl Kind {
+    /// Whether it is a phone, or will be one.
+    #[must_use]
+    pub fn is_phone(self) -> bool {
+        matches!(self, Kind::Phone | Kind::PhoneCode)
+    }
+}
+
+/// One credential. Times are in seconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// Whose it is.
+    pub user: String,
+    /// The groups that it names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// What it is.
+    pub kind: Kind,
+    /// When it was issued.
+    pub issued_s: u64,
+    /// When it expires.
+    pub expires_s: u64,
+    /// The epoch of the keys that signed it.
+    pub epoch: String,
+}
+
+impl Record {
+    /// Whether the list says no more with an `older` record beside this one.
+    fn supersedes(&self, older: &Record) -> bool {
+        let is_alike = (&self.user, self.kind, &self.groups) == (&older.user, older.kind, &older.groups);
+        match self.kind {
+            Kind::Token | Kind::Certificate => is_alike && older.expires_s <= self.expires_s,
+            // A user's new code replaces the last.
+            Kind::PhoneCode => self.user == older.user && older.kind == Kind::PhoneCode,
+            Kind::Phone => false,
+        }
+    }
+}
+
+/// Why no further credential is issued.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Full {
+    /// Rule 4.
+    #[error("{0} has signed {MAX_PHONES_OF_USER} phones in within a month; wait, or end all with: skein revoke {0}")]
+    PhonesOfUser(String),
+    /// There is no room in the ConfigMap.
+    #[error("{MAX_RECORDS} such credentials are valid already; skein user ls lists them, and skein revoke ends them")]
+    All,
+}
+
+/// All records.
+#[derive(Debug, Clone, Default)]
+pub struct Records {
+    /// By id.
+    pub(crate) all: BTreeMap<String, Record>,
+    /// The keys whose values are no records.
+    pub(crate) unreadable: Vec<String>,
+}
+
+impl Records {
+    /// Reads the ConfigMap, which may be null.
+    #[must_use]
+    pub fn of(map: &Value) -> Self {
+        let mut records = Records::default();
+        for (id, value) in crate::entries(map) {
+            match serde_json::from_str(value) {
+                Ok(record) => drop(records.all.insert(id.clone(), record)),
+                Err(_) => records.unreadable.push(id.clone()),
+            }
+        }
+        records
+    }
+
+    /// The epochs that they name.
+    pub fn epochs(&self) -> impl Iterator<Item = &str> {
+        self.all.values().map(|record| record.epoch.as_str())
+    }
+
+    /// The time that a revocation must have to end all of a user's credentials. One may be dated ahead of this node's clock.
+    #[must_use]
+    pub fn revocation_time_ms(&self, user: &str, now_ms: u64) -> u64 {
+        let own = self.all.values().filter(|record| record.user == user);
+        own.map(|record| record.issued_s.saturating_mul(1000)).fold(now_ms, u64::max)
+    }
+
+    /// The user of a phone, signed in or about to be.
+    #[must_use]
+    pub fn user_of_phone(&self, id: &str) -> Option<&str> {
+        self.all.get(id).filter(|record| record.kind.is_phone()).map(|record| record.user.as_str())
+    }
+
+    /// The merge patch of the ConfigMap's data that adds a record, and drops those that are of no more use.
+    ///
+    /// # Errors
+    /// When a bound is reached.
+    pub fn patch(&self, id: &str, new: &Record, revoked: &Revocations, now_s: u64) -> Result<Map<String, Value>, Full> {
+        let (over, kept): (Vec<_>, Vec<_>) =
+            self.all.iter().filter(|(other, _)| *other != id).partition(|(id, old)| {
+                old.expires_s.saturating_add(SLACK_S) < now_s
+                    || revoked.covers(&old.user, old.issued_s)
+                    || (new.supersedes(old) && !revoked.covers_phone(id))
+            });
+        let alike = || kept.iter().filter(|(_, old)| old.kind.is_phone() == new.kind.is_phone());
+        // A phone has had its room since it got its code.
+        if new.kind == Kind::PhoneCode && alike().filter(|(_, old)| old.user == new.user).count() >= MAX_PHONES_OF_USER
+        {
+            return Err(Full::PhonesOfUser(new.user.clone()));
+        }
+        if new.kind != Kind::Phone && alike().count() >= MAX_RECORDS {
+            return Err(Full::All);
+        }
+        let mut patch: Map<_, _> = over.into_iter().map(|(id, _)| (id.clone(), Value::Null)).collect();
+        patch.insert(id.to_owned(), json!(new).to_string().into());
+        Ok(patch)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    pub(crate) fn record(user: &str, kind: Kind, expires_s: u64) -> Record {
+        Record { user: user.into(), groups: Vec::new(), kind, issued_s: 10, expires_s, epoch: "e1".into() }
+    }
+
+    pub(crate) fn records<const N: usize>(all: [(&str, Record); N]) -> Records {
+        let data: Map<_, _> = all.iter().map(|(id, it)| ((*id).to_owned(), json!(it).to_string().into())).collect();
+        Records::of(&json!({"data": data}))
+    }
+
+    pub(crate) fn revoked(names: &[&str]) -> Revocations {
+        let data: Map<_, _> = names.iter().flat_map(|name| Revocations::default().patch(name, 20_000)).collect();
+        Revocations::of(&json!({"data": data}))
+    }
+
+    fn dropped(patch: &Map<String, Value>) -> Vec<&str> {
+        patch.iter().filter(|(_, value)| value.is_null()).map(|(id, _)| id.as_str()).collect()
+    }
+
+    #[test]
+    fn a_record_stays_while_its_credential_may_outlast_the_newer_ones() {
+        let now_s = 2 * SLACK_S;
+        let known = records([
+            ("expired", record("bob", Kind::Token, 100)),
+            ("longer", record("ann", Kind::Token, 9 * SLACK_S)),
+            ("of-another", record("bob", Kind::Token, 3 * SLACK_S)),
+            ("phone", record("ann", Kind::Phone, 3 * SLACK_S)),
+            ("revoked", record("eve", Kind::Token, 9 * SLACK_S)),
+            ("shorter", record("ann", Kind::Token, 3 * SLACK_S)),
+            ("with-group", Record { groups: vec!["staff".into()], ..record("ann", Kind::Token, 3 * SLACK_S) }),
+        ]);
+        let patch = known.patch("new", &record("ann", Kind::Token, 5 * SLACK_S), &revoked(&["eve"]), now_s).unwrap();
+        assert_eq!(dropped(&patch), ["expired", "revoked", "shorter"]);
+    }
+
+    #[test]
+    fn codes_that_are_signed_out_use_up_their_users_room_and_nobody_elses() {
+        let code = record("ann", Kind::PhoneCode, 1000);
+        let ids: Vec<String> = (0..MAX_PHONES_OF_USER).map(|number| number.to_string()).collect();
+        let known = Records { all: ids.iter().map(|id| (id.clone(), code.clone())).collect(), ..Records::default() };
+        let patch = known.patch("new", &code, &Revocations::default(), 30).unwrap();
+        assert_eq!(dropped(&patch).len(), MAX_PHONES_OF_USER, "unused codes replace each other");
+
+        let names: Vec<String> = ids.iter().map(|id| format!("phone:{id}")).collect();
+        let all_out = revoked(&Vec::from_iter(names.iter().map(String::as_str)));
+        assert_eq!(known.patch("new", &code, &all_out, 30), Err(Full::PhonesOfUser("ann".into())));
+        assert!(known.patch("new", &record("bob", Kind::PhoneCode, 1000), &all_out, 30).is_ok());
+        assert!(known.patch("new", &record("ann", Kind::Token, 1000), &all_out, 30).is_ok());
+    }
+
+    #[test]
+    fn a_revocation_reaches_a_credential_from_a_clock_that_is_ahead() {
+        let known = records([("1", record("ann", Kind::Token, 99))]);
+        assert_eq!(["ann", "bob"].map(|user| known.revocation_time_ms(user, 9000)), [10_000, 9000]);
+    }
+
+    #[test]
+    fn phones_cannot_take_the_room_of_kubeconfigs() {
+        let all = (0..MAX_RECORDS).map(|number| (number.to_string(), record(&format!("u{number}"), Kind::Phone, 99)));
+        let known = Records { all: all.collect(), ..Records::default() };
+        let add = |kind| known.patch("new", &record("ann", kind, 99), &Revocations::default(), 30).map(drop);
+        assert_eq!([add(Kind::PhoneCode), add(Kind::Token)], [Err(Full::All), Ok(())]);
+    }
+}

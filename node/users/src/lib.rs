@@ -1,0 +1,26 @@
+//! Who has access to a cluster. Pure: the API and `skein user` read and write the objects.
+//!
+//! Nothing here is a kind of its own. A user is a name in role bindings, a label on namespaces, and entries in two ConfigMaps.
+
+pub mod credentials;
+pub mod invited;
+pub mod list;
+pub mod revocations;
+pub mod space;
+
+/// On a namespace of `skein user add`, and on the objects that guard it: the user's name.
+pub const USER_LABEL: &str = "skein.dev/user";
+/// The user of the administrator's kubeconfig.
+pub const ADMIN: &str = "admin";
+
+/// The name of the binding by which skein gives a user a role.
+#[must_use]
+pub fn binding_name(user: &str, role: &str) -> String {
+    let plain = |c: char| if c.is_ascii_graphic() && !matches!(c, '/' | '%') { c } else { '-' };
+    format!("skein:{user}:{role}").chars().map(plain).collect()
+}
+
+/// The entries of a ConfigMap; none if there is no such map.
+fn entries(map: &serde_json::Value) -> impl Iterator<Item = (&String, &str)> {
+    map["data"].as_object().into_iter().flatten().filter_map(|(key, value)| Some((key, value.as_str()?)))
+}

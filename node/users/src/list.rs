@@ -1,0 +1,224 @@
+//! The list of users, which `/skein/v1/users` serves: everyone who has a valid credential, a role or a namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use skein_values::json::elements;
+use skein_values::time::rfc3339;
+
+use crate::ADMIN;
+use crate::credentials::{Kind, RECORDS_NAME, Records};
+use crate::revocations::{PHONE_PREFIX, Revocations};
+use crate::space::Owner;
+
+/// What the list is made of.
+#[derive(Debug)]
+pub struct Facts<'a> {
+    /// What was issued.
+    pub records: &'a Records,
+    /// What was revoked.
+    pub revoked: &'a Revocations,
+    /// For each epoch of the keys, when a rotation ends its credentials, in seconds since the Unix epoch.
+    pub lapses_s: BTreeMap<String, u64>,
+    /// All RoleBindings and ClusterRoleBindings.
+    pub bindings: Vec<&'a Value>,
+    /// All namespaces.
+    pub namespaces: Vec<&'a Value>,
+    /// Seconds since the Unix epoch.
+    pub now_s: u64,
+}
+
+/// The answer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct List {
+    /// By name.
+    pub items: Vec<User>,
+    /// What may be missing.
+    pub warnings: Vec<String>,
+}
+
+/// One user.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct User {
+    /// The name.
+    pub name: String,
+    /// The namespaces that `skein user add` has given the user.
+    pub namespaces: Vec<String>,
+    /// What the user may do.
+    pub roles: Vec<Role>,
+    /// The valid credentials, the last to end first.
+    pub credentials: Vec<Credential>,
+}
+
+/// A role that a binding gives.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Role {
+    /// The role's name.
+    pub name: String,
+    /// Where it holds; empty for the whole cluster.
+    pub namespace: String,
+    /// The binding's name.
+    pub binding: String,
+    /// The group through which the user has it; empty if the binding names the user.
+    pub group: String,
+}
+
+/// A valid credential.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Credential {
+    /// What it is.
+    pub kind: Kind,
+    /// Of a phone: its name for `skein revoke`.
+    pub phone: Option<String>,
+    /// When it was issued, in milliseconds since the Unix epoch. `None` for the administrator's kubeconfig.
+    pub issued_ms: Option<u64>,
+    /// When it expires, or a rotation ends it. `None` for the administrator's kubeconfig.
+    pub until_ms: Option<u64>,
+}
+
+impl Credential {
+    /// Its end, to the minute.
+    #[must_use]
+    pub fn until(&self) -> String {
+        let minute = |ms| rfc3339(ms).replace('T', " ").chars().take("1970-01-01 00:00".len()).collect::<String>();
+        self.until_ms.map_or_else(|| "the next skein rotate".to_owned(), |ms| format!("{} UTC", minute(ms)))
+    }
+}
+
+impl User {
+    /// The kubeconfig that ends last.
+    #[must_use]
+    pub fn kubeconfig(&self) -> Option<&Credential> {
+        self.credentials.iter().find(|credential| !credential.kind.is_phone())
+    }
+}
+
+impl List {
+    /// The list of all users.
+    #[must_use]
+    pub fn of(facts: &Facts<'_>) -> Self {
+        let mut users = BTreeMap::new();
+        let mut members: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        let kubeconfig = Credential { kind: Kind::Token, phone: None, issued_ms: None, until_ms: None };
+        entry(&mut users, ADMIN).credentials.push(kubeconfig);
+        members.entry("system:masters").or_default().insert(ADMIN);
+        for (id, record) in facts.records.all.iter().filter(|(_, record)| record.kind != Kind::PhoneCode) {
+            // Keys that have not reached this node yet are newer than all that it knows.
+            let until_s = facts.lapses_s.get(&record.epoch).map_or(record.expires_s, |at| record.expires_s.min(*at));
+            let is_revoked = facts.revoked.covers(&record.user, record.issued_s) || facts.revoked.covers_phone(id);
+            if until_s > facts.now_s && !is_revoked {
+                entry(&mut users, &record.user).credentials.push(Credential {
+                    kind: record.kind,
+                    phone: record.kind.is_phone().then(|| format!("{PHONE_PREFIX}{id}")),
+                    issued_ms: Some(record.issued_s.saturating_mul(1000)),
+                    until_ms: Some(until_s.saturating_mul(1000)),
+                });
+                for group in &record.groups {
+                    members.entry(group).or_default().insert(&record.user);
+                }
+            }
+        }
+        for binding in &facts.bindings {
+            add_roles(&mut users, binding, &members);
+        }
+        for namespace in &facts.namespaces {
+            if let Owner::User(name) = Owner::of(namespace) {
+                entry(&mut users, name).namespaces.push(text(&namespace["metadata"]["name"]).to_owned());
+            }
+        }
+        for user in users.values_mut() {
+            user.credentials.sort_by_key(|credential| std::cmp::Reverse(credential.until_ms.unwrap_or(u64::MAX)));
+        }
+        let unreadable = facts.records.unreadable.iter();
+        let warnings = unreadable.map(|id| format!("the key {id} of the ConfigMap {RECORDS_NAME} cannot be read"));
+        List { items: users.into_values().collect(), warnings: warnings.collect() }
+    }
+
+    /// The user of this name.
+    #[must_use]
+    pub fn user(&self, name: &str) -> Option<&User> {
+        self.items.iter().find(|user| user.name == name)
+    }
+}
+
+fn entry<'a>(users: &'a mut BTreeMap<String, User>, name: &str) -> &'a mut User {
+    users.entry(name.to_owned()).or_insert_with(|| User { name: name.to_owned(), ..User::default() })
+}
+
+fn add_roles(users: &mut BTreeMap<String, User>, binding: &Value, members: &BTreeMap<&str, BTreeSet<&str>>) {
+    let role = |group: &str| Role {
+        name: text(&binding["roleRef"]["name"]).to_owned(),
+        namespace: text(&binding["metadata"]["namespace"]).to_owned(),
+        binding: text(&binding["metadata"]["name"]).to_owned(),
+        group: group.to_owned(),
+    };
+    for subject in elements(&binding["subjects"]) {
+        match (text(&subject["kind"]), text(&subject["name"])) {
+            // No credential is issued for such a name; charts bind those of Kubernetes' own components.
+            ("User", name) if name.starts_with("system:") => {}
+            ("User", name) => entry(users, name).roles.push(role("")),
+            ("Group", group) => {
+                members.get(group).into_iter().flatten().for_each(|name| entry(users, name).roles.push(role(group)));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+    use crate::credentials::Record;
+    use crate::credentials::tests::{record, records, revoked};
+
+    fn list(records: &Records, revoked: &Revocations, bindings: &[Value]) -> List {
+        let lapses_s = [("e0".to_owned(), 50), ("e1".to_owned(), 500)].into();
+        let bindings = bindings.iter().collect();
+        List::of(&Facts { records, revoked, lapses_s, bindings, namespaces: Vec::new(), now_s: 100 })
+    }
+
+    #[test]
+    fn only_credentials_that_count_are_listed_and_each_until_its_real_end() {
+        let records = records([
+            ("1", record("ann", Kind::Token, 200)),
+            ("2", record("ann", Kind::Phone, 900)),
+            ("3", record("ann", Kind::Phone, 900)),
+            ("4", record("ann", Kind::PhoneCode, 900)),
+            ("5", record("expired", Kind::Token, 100)),
+            ("6", record("revoked", Kind::Phone, 900)),
+            ("7", Record { epoch: "e0".into(), ..record("rotated", Kind::Certificate, 900) }),
+        ]);
+        let list = list(&records, &revoked(&["revoked", "phone:3"]), &[]);
+        assert_eq!(Vec::from_iter(list.items.iter().map(|user| &user.name)), ["admin", "ann"]);
+        let ann = list.user("ann").unwrap();
+        let ends = Vec::from_iter(ann.credentials.iter().map(|it| (it.phone.as_deref(), it.until_ms)));
+        assert_eq!(ends, [(Some("phone:2"), Some(500_000)), (None, Some(200_000))]);
+        assert_eq!(ann.kubeconfig().unwrap().until(), "1970-01-01 00:03 UTC");
+    }
+
+    #[test]
+    fn a_user_has_the_roles_of_the_name_and_of_the_groups_in_valid_credentials() {
+        let in_staff =
+            |user, expires_s| Record { groups: vec!["staff".into()], ..record(user, Kind::Token, expires_s) };
+        let records = records([("1", in_staff("ann", 200)), ("2", in_staff("bob", 90))]);
+        let subjects = json!([{"kind": "Group", "name": "staff"}, {"kind": "User", "name": "eve"}]);
+        let metadata = json!({"name": "b", "namespace": "shop"});
+        let binding = json!({"metadata": metadata, "roleRef": {"name": "edit"}, "subjects": subjects});
+        let list = list(&records, &Revocations::default(), &[binding]);
+        let groups = |name| Vec::from_iter(list.user(name).unwrap().roles.iter().map(|role| role.group.as_str()));
+        assert_eq!([groups("ann"), groups("eve")], [["staff"], [""]]);
+        assert!(list.user("bob").is_none() && list.user("eve").unwrap().credentials.is_empty());
+    }
+}
