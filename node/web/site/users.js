@@ -8,14 +8,20 @@ import { button, empty, filter, rows, soft, top, whenAnswered } from './parts.js
 import { cluster } from './status.js';
 import { listed } from './words.js';
 
+/**
+ * @typedef {{ kind: string, phone: string | null, issuedMs: number | null, untilMs: number | null }} Credential
+ * @typedef {{ name: string, roles: { name: string, namespace: string }[], credentials: Credential[] }} User
+ */
+
 const USERS_LIFE_MS = 3000;
 export const SIGN_OUT_PATH = '/skein/v1/page/sign-out';
 
+/** @param {number} ms */
 const day = ms => new Date(ms).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' });
 
 export function usersPage() {
   const { field, fits } = filter('Filter users');
-  const show = ({ items }) => {
+  const show = (/** @type {{ items: User[] }} */ { items }) => {
     const shown = items.filter(({ name, roles }) => fits(name, ...roles.map(role => role.namespace)));
     return shown.length ? rows('ul.entries.users', shown, row) : empty('No user matches', 'Try fewer letters.');
   };
@@ -23,15 +29,17 @@ export function usersPage() {
   return [top('Users', [hint], field), whenAnswered(polled('/skein/v1/users', USERS_LIFE_MS), 'the users', show)];
 }
 
+/** @param {User} user */
 function row({ name, roles, credentials }) {
   const words = new Set(roles.map(role => `${role.name} ${role.namespace ? `in ${role.namespace}` : 'everywhere'}`));
-  const maySignOut = name === cluster.status.user ? !cluster.silence : mayPost(SIGN_OUT_PATH);
-  const line = ({ kind, phone, issuedMs, untilMs }) =>
+  const status = /** @type {{ user: string } | undefined} */ (cluster.status);
+  const maySignOut = name === status?.user ? !cluster.silence : mayPost(SIGN_OUT_PATH);
+  const line = (/** @type {Credential} */ { kind, phone, issuedMs, untilMs }) =>
     h(
       'p.route',
       {},
       h('span', {}, phone ?? (kind === 'certificate' ? 'Certificate' : 'Kubeconfig')),
-      soft(phone && `since ${day(issuedMs)}, `, untilMs ? `until ${day(untilMs)}` : 'until the next skein rotate'),
+      soft(phone && issuedMs && `since ${day(issuedMs)}, `, untilMs ? `until ${day(untilMs)}` : 'until the next skein rotate'),
       phone && maySignOut && button('Sign this phone out', () => signOut(name, phone), 'button.plain'),
     );
   return h(
@@ -42,8 +50,13 @@ function row({ name, roles, credentials }) {
   );
 }
 
+/**
+ * @param {string} user
+ * @param {string} phone
+ */
 async function signOut(user, phone) {
   const lines = [`It can no longer act as ${user}. A new code from skein ui signs it in again.`];
-  if (!(await ask({ title: `Sign ${phone} out?`, lines, yes: 'Sign out', harmful: true }))) return;
+  const question = { title: `Sign ${phone} out?`, lines, yes: 'Sign out', harmful: true };
+  if (!(await ask({ ...question, further: undefined, number: undefined, content: undefined }))) return;
   await attempt(() => request(SIGN_OUT_PATH, { method: 'POST', body: { phone } }), `${phone} is signed out.`);
 }
