@@ -54,6 +54,7 @@ mod released;
 mod removal;
 mod removal_apart;
 mod rotation;
+mod routes;
 mod security_claims;
 mod shares;
 mod storage;
@@ -63,6 +64,7 @@ mod suites;
 mod tutorial;
 mod two_versions;
 mod undo;
+mod users;
 mod workloads;
 
 /// A file that nobody names here would not run.
