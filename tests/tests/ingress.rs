@@ -11,6 +11,7 @@ use skein_tests::failure::{Outcome, ensure};
 use skein_tests::image::services;
 use skein_tests::lab::{Lab, output};
 use skein_tests::manifests::{self, apps, core};
+use skein_tests::registry::shell;
 use skein_tests::requests::{self, Client};
 use skein_tests::steps::Steps;
 use skein_tests::wait::eventually;
@@ -22,8 +23,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 type Step = fn(&Cluster) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 9] = [
+const STEPS: [(&str, Step); 10] = [
     ("every node serves an Ingress, and names the client", every_node_serves),
+    ("a private name is kept from visitors behind a forwarded port, and not from the LAN", forwarded_port),
     ("[long] a rolling update fails no request", rolling_update),
     ("a private host is trusted by the authority that skein ca prints, also a new one", private_host),
     ("both sides of a cut want a certificate, and one order is made", one_order),
@@ -89,6 +91,41 @@ fn every_node_serves(cluster: &Cluster) -> Outcome<String> {
     says("another host", "No Ingress has this host", || curl(cluster, 1, "http://other/", &[]))?;
     says("its addresses", "10.99.0.1,10.99.0.2,10.99.0.3", || cluster.kubectl_output(3, &["get", "ingress"], ""))?;
     says("all pods", "All is well.", || skein(cluster, 2, &["status", "--wait", "30s"])).map(|()| String::new())
+}
+
+fn forwarded_port(cluster: &Cluster) -> Outcome<String> {
+    let (node, outside) = (cluster.lab().host(1), cluster.lab().host(OUTSIDE));
+    let (visitor, neighbour, far) = ("203.0.113.9", "2001:db8:1::4", "2001:db8:2::4");
+    let add = |address: &str| format!("ip address add {address} dev eth0 nodad");
+    shell(outside, &format!("ip address add {visitor}/32 dev eth0; {}; {}", add("2001:db8:1::4/64"), add(far)))?;
+    shell(node, &format!("{}; ip route add {visitor} dev eth0; ip route add {far} dev eth0", add("2001:db8:1::1/64")))?;
+    let gets = |from: &str, words: &str| {
+        let to = if from == visitor { node.address().to_string() } else { "[2001:db8:1::1]".to_owned() };
+        let ask = format!(
+            "curl -q -sS --noproxy '*' -m 5 --interface {from} -H 'Host: nas.homelab' 'http://{to}/cgi-bin/client'"
+        );
+        says(&format!("the answer for {from}"), words, || shell(outside, &ask))
+    };
+    let kubectl = |line: &str| cluster.kubectl_output(1, &Vec::from_iter(line.split(' ')), "");
+    cluster.api(1).create(INGRESSES, &ingress("nas", "nas.homelab"))?;
+    gets(visitor, visitor)?;
+    let advice = "label node h1 skein.dev/internet=guarded";
+    says("the advice", &format!("kubectl {advice}"), || skein(cluster, 2, &["status"]))?;
+    kubectl(advice)?;
+    let is_private = || {
+        [(visitor, "No Ingress"), (far, "No Ingress"), (neighbour, neighbour)]
+            .into_iter()
+            .try_for_each(|(from, words)| gets(from, words))
+    };
+    is_private()?;
+    says("the end of the warning", "All is well.", || skein(cluster, 2, &["status"]))?;
+    kubectl("label node h1 skein.dev/internet-")?;
+    gets(visitor, visitor)?;
+    kubectl("annotate ingress nas skein.dev/public=false")?;
+    is_private()?;
+    kubectl("delete ingress nas")?;
+    shell(node, "ip address delete 2001:db8:1::1/64 dev eth0")?;
+    shell(outside, &format!("ip address delete {visitor}/32 dev eth0")).map(|_| String::new())
 }
 
 fn rolling_update(cluster: &Cluster) -> Outcome<String> {

@@ -54,12 +54,12 @@ pub(super) fn check_settings(target: &Target, new: &Value) -> Result<(), Status>
     })
 }
 
-fn name_of(object: &Value) -> NameIn {
+pub(super) fn name_of(object: &Value) -> NameIn {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or("");
     (text("namespace").into(), text("name").into())
 }
 
-fn is_ours(ingress: &Value, classes: &[Arc<Rendered>]) -> bool {
+pub(super) fn is_ours(ingress: &Value, classes: &[Arc<Rendered>]) -> bool {
     let named = classes.iter().map(|class| (class.value["metadata"]["name"].as_str().unwrap_or(""), &*class.value));
     is_served(ingress, named)
 }

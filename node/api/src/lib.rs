@@ -55,6 +55,7 @@ pub mod status;
 pub mod stream_kind;
 pub mod streams;
 pub mod sync;
+mod tenancy;
 mod token_secrets;
 mod too_early;
 mod unread;

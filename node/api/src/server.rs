@@ -18,7 +18,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use skein_model::network::public::is_global;
 use skein_pki::ServerIdentity;
 use skein_pki::client::{ClientCertificate, Subject};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -273,7 +272,7 @@ async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tas
         };
         let address = from.ip().to_canonical();
         let is_own = || stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == address);
-        if shell.is_guarded.load(Ordering::Relaxed) && is_global(address) && !is_own() {
+        if shell.is_guarded.load(Ordering::Relaxed) && shell.homes.borrow().is_internet(address) && !is_own() {
             // Under one name, since the internet has more addresses than a log has room.
             shell.refuse(&"the internet", "guarded");
             continue;

@@ -106,6 +106,8 @@ pub struct Shell {
     pub stop: CancellationToken,
     /// Whether clients with global addresses are refused.
     pub is_guarded: AtomicBool,
+    /// The networks with global addresses that are not the internet.
+    pub homes: tokio::sync::watch::Sender<skein_model::network::public::HomeNetworks>,
     pub(super) quota_turns: QuotaLocks,
     pub(super) extensions: Cache<Configured>,
     pub(super) discovered: Discovered,
@@ -236,6 +238,7 @@ impl Shell {
             backend,
             hub,
             is_guarded: AtomicBool::new(false),
+            homes: tokio::sync::watch::Sender::default(),
             quota_turns: QuotaLocks::default(),
             known,
             extensions,

@@ -1,14 +1,41 @@
 //! What requests are answered by, shared among the proxy's threads.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::{Duration, Instant};
 
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use skein_model::network::ingress::{Table, ToHttps};
+use skein_model::network::endpoints::NameIn;
+use skein_model::network::ingress::{Route, Table, ToHttps};
+use skein_model::network::public::{Audience, HomeNetworks};
 
 use crate::acme::Challenges;
 use crate::login::Logins;
 use crate::tls::Certificates;
+
+/// For how long a visit from the internet to a private name is remembered.
+const VISIT_REMEMBERED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// When the internet last reached a private name of each Ingress. It has no more entries than there are Ingresses.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Visits(Arc<Mutex<BTreeMap<NameIn, Instant>>>);
+
+impl Visits {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NameIn, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets the old ones, and those of Ingresses that the internet no longer reaches by a private name.
+    pub(crate) fn retain(&self, is_open: impl Fn(&NameIn) -> bool) {
+        self.lock().retain(|ingress, at| is_open(ingress) && at.elapsed() < VISIT_REMEMBERED_FOR);
+    }
+
+    pub(crate) fn ingresses(&self) -> Vec<NameIn> {
+        self.lock().keys().cloned().collect()
+    }
+}
 
 /// All that a request is answered by.
 #[derive(Debug, Default)]
@@ -19,11 +46,25 @@ pub(crate) struct Config {
     pub(crate) logins: Logins,
     /// Whether this node has the HTTPS port, and so can redirect to it.
     pub(crate) has_https: bool,
-    /// Whether clients with global addresses get only public routes.
+    /// Whether the internet gets only public routes.
     pub(crate) is_guarded: bool,
+    pub(crate) homes: HomeNetworks,
+    pub(crate) visits: Visits,
 }
 
 impl Config {
+    /// Whether a client gets a route. Notes it if the internet gets a private name.
+    pub(crate) fn offers(&self, route: &Route, client: IpAddr) -> bool {
+        if route.audience == Audience::Public || !self.homes.is_internet(client) {
+            return true;
+        }
+        let is_offered = route.audience.includes_internet(self.is_guarded);
+        if is_offered && route.options.admits(client) {
+            self.visits.lock().insert(route.ingress.clone(), Instant::now());
+        }
+        is_offered
+    }
+
     /// Whether a request over HTTP is redirected to HTTPS.
     pub(crate) fn redirects(&self, rule: ToHttps, host: &str) -> bool {
         match rule {

@@ -8,11 +8,11 @@ use rustls::sign::CertifiedKey;
 use serde_json::Value;
 use skein_model::network::endpoints::NameIn;
 use skein_model::network::ingress::{self, Routing};
-use skein_model::network::public::is_public_name;
+use skein_model::network::public::{HomeNetworks, is_public_name};
 
 use crate::acme::{self, Challenges, Settings};
 use crate::certificate::{self, Certificate};
-use crate::config::Config;
+use crate::config::{Config, Visits};
 use crate::home;
 use crate::login::Logins;
 use crate::server::{Listener, Server};
@@ -54,6 +54,8 @@ pub struct Desired {
     pub taken_ports: BTreeMap<u16, String>,
     /// Whether the internet gets only what is meant for it.
     pub is_guarded: bool,
+    /// The networks with global addresses that are not the internet.
+    pub homes: HomeNetworks,
 }
 
 /// Something that keeps an Ingress from working as written.
@@ -90,6 +92,7 @@ pub struct Controller {
     self_signed: Option<(Vec<String>, Arc<CertifiedKey>)>,
     made: home::Loaded,
     logins: Logins,
+    visits: Visits,
 }
 
 impl Controller {
@@ -109,6 +112,7 @@ impl Controller {
             self_signed: None,
             made,
             logins,
+            visits: Visits::default(),
         }
     }
 
@@ -122,6 +126,12 @@ impl Controller {
     #[must_use]
     pub fn closed_ports(&self) -> BTreeMap<u16, String> {
         self.closed.clone()
+    }
+
+    /// The Ingresses whose private names the internet has reached here lately, and still can.
+    #[must_use]
+    pub fn visited_by_internet(&self) -> Vec<NameIn> {
+        self.visits.ingresses()
     }
 
     /// Applies the cluster's state, and returns all problems. A port that is in use is tried again by each call. `now_s` counts
@@ -166,7 +176,10 @@ impl Controller {
             logins: self.logins.clone(),
             has_https: false,
             is_guarded: desired.is_guarded,
+            homes: desired.homes.clone(),
+            visits: self.visits.clone(),
         };
+        self.visits.retain(|ingress| !desired.is_guarded && routing.privately_named.contains(ingress));
         self.closed = self.listen(&desired.taken_ports).into_iter().collect();
         for (&port, why) in &self.closed {
             let is_tls = |ingress: &&NameIn| routing.certificates.iter().any(|wanted| wanted.ingress == **ingress);

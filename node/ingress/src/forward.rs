@@ -13,7 +13,6 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use skein_model::network::ingress::{Backend, Gate, Options, Route};
-use skein_model::network::public::is_global;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::debug;
 
@@ -75,8 +74,7 @@ impl Forwarder {
                 return Ok(text(StatusCode::OK, proof));
             }
             // To the internet a private site looks like none at all.
-            let is_offered = |route: &&Route| route.is_public || !config.is_guarded || !is_global(peer.ip);
-            let route = config.table.find(&host, &path, peer.is_tls).filter(is_offered);
+            let route = config.table.find(&host, &path, peer.is_tls).filter(|route| config.offers(route, peer.ip));
             let route = route.ok_or((StatusCode::NOT_FOUND, "No Ingress has this host and path."))?;
             let client = peer.visitor(&route.options, &head.headers);
             if !route.options.admits(client.ip) {

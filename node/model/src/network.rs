@@ -20,4 +20,5 @@ pub mod policy;
 pub mod public;
 pub mod service;
 pub mod subnet;
+pub mod tenancy;
 pub mod visits;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, Read as _};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ use crate::plan::LanAddress;
 
 /// `ETH_P_ARP`.
 const ARP: u16 = 0x0806;
+/// A port for asking the kernel about a route: that of `discard`.
+const ANY_PORT: u16 = 9;
 /// How often the interfaces are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// How long a daemon that stops waits for its last packets to be sent.
@@ -188,6 +190,12 @@ async fn receive(socket: &AsyncFd<Socket>) -> io::Result<([u8; FRAME_BYTES], usi
     Ok((frame, length))
 }
 
+/// This machine's address on the route that the kernel prefers to an address; `None`: it has no route. Nothing is sent.
+fn source_for(address: Ipv4Addr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((address, ANY_PORT)).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+}
+
 /// The Ethernet interface on whose network an address is; or what this node knows of the address instead.
 fn interface(address: Ipv4Addr) -> Result<(LinkAddr, Mac), ArpState> {
     let all = getifaddrs().map_err(|error| ArpState::Absent(format!("the interfaces cannot be listed: {error}")))?;
@@ -203,12 +211,15 @@ fn interface(address: Ipv4Addr) -> Result<(LinkAddr, Mac), ArpState> {
         Some((link, link.addr()?))
     };
     let is_host = |network: &Ipv4Net| network.network() < address && address < network.broadcast();
+    let source = source_for(address);
     let near = all.iter().filter_map(|one| {
         let network = network(one).filter(|network| is_host(network) || network.addr() == address)?;
-        Some((network.addr() == address, one.flags.contains(InterfaceFlags::IFF_RUNNING), link(&one.interface_name)?))
+        let rank = (one.flags.contains(InterfaceFlags::IFF_RUNNING), source == Some(network.addr().into()));
+        Some((network.addr() == address, rank, link(&one.interface_name)?))
     });
-    // An interface that has the address itself decides; otherwise one with a carrier goes first.
-    match near.max_by_key(|(is_own, has_carrier, _)| (*is_own, *has_carrier)) {
+    // An interface that has the address itself decides; otherwise one with a carrier goes first, and then the one with the best route.
+    // Replies leave by that, and a strict reverse path filter drops what arrives at another.
+    match near.max_by_key(|(is_own, rank, _)| (*is_own, *rank)) {
         Some((true, _, (_, mac))) => Err(ArpState::Taken(mac)),
         Some((false, _, link)) => Ok(link),
         None => {

@@ -11,5 +11,7 @@ mod lab;
 mod names;
 #[path = "namespaces/one_host.rs"]
 mod one_host;
+#[path = "namespaces/outside.rs"]
+mod outside;
 #[path = "namespaces/two_hosts.rs"]
 mod two_hosts;

@@ -1,7 +1,9 @@
 //! Which addresses this machine has, and which of them others can use.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use skein_model::network::public::HomeNetworks;
 use skein_net::is_container_bridge;
 
 use super::{DaemonConfig, MAX_ADDRESSES};
@@ -74,16 +76,29 @@ fn with_links(listen: SocketAddr) -> Vec<SocketAddr> {
 
 /// The addresses of this machine that are `wanted`, without those of container bridges.
 fn of_interfaces(wanted: impl Fn(IpAddr) -> bool) -> Vec<IpAddr> {
+    with_interfaces().map(|(_, address)| address).filter(|address| wanted(*address)).collect()
+}
+
+/// All of those, each after the name of its interface.
+fn with_interfaces() -> impl Iterator<Item = (String, IpAddr)> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    interfaces
-        .filter(|interface| !is_container_bridge(&interface.interface_name))
-        .filter_map(|interface| interface.address)
-        .filter_map(|address| {
-            let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-            v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
-        })
-        .filter(|address| wanted(*address))
-        .collect()
+    interfaces.filter(|interface| !is_container_bridge(&interface.interface_name)).filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
+        let ip = v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))?;
+        Some((interface.interface_name, ip))
+    })
+}
+
+/// The home networks that this machine is in. Without a list of its interfaces there are none.
+pub(super) fn home_networks() -> HomeNetworks {
+    let mut by_interface: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
+    for (interface, address) in with_interfaces() {
+        // A second IPv4 address may be listed as eth0:1.
+        let name = interface.split(':').next().unwrap_or(&interface);
+        by_interface.entry(name.to_owned()).or_default().push(address);
+    }
+    HomeNetworks::of(by_interface.values().map(Vec::as_slice))
 }
 
 fn is_global_enough(address: IpAddr) -> bool {

@@ -137,10 +137,15 @@ async fn watch_ports(
             daemon.ask(warn_of_policies).await?;
         }
         let (addresses, host_ports) = daemon.ask(|node, _| (addresses(node), host_ports(node))).await?;
-        let offer = daemon.ask(|node, _| node.offer()).await?;
+        let (offer, is_chosen) = daemon.ask(|node, _| (node.offer(), node.internet_label().is_some())).await?;
+        let visited = daemon.proxy.borrow().visited.clone().into_iter().filter(|_| offer == Offer::All && !is_chosen);
         let checkup = Checkup {
             is_guarded: offer.is_guarded(),
             is_exposed: offer == Offer::AllAsBefore,
+            visited_ingresses: visited
+                .take(MAX_FINDINGS)
+                .map(|(namespace, name)| format!("{namespace}/{name}"))
+                .collect(),
             ignores_memory_limits,
             proxy_ports,
             closed_ports,

@@ -43,6 +43,8 @@ pub(crate) struct Report {
     /// Why it does not listen on the others.
     pub(super) closed: BTreeMap<u16, String>,
     pub(super) problems: BTreeSet<Problem>,
+    /// The Ingresses whose private names the internet has reached.
+    pub(super) visited: Vec<NameIn>,
 }
 
 impl Report {
@@ -88,12 +90,16 @@ impl Proxy {
             let plan = network.borrow_and_update().plan();
             let (mut desired, leads) = self.daemon.ask(|node, _| (read(node), node.leadership().mine)).await.ok()?;
             desired.taken_ports.extend(taken_ports(plan.as_deref(), &published));
+            if let Some(api) = self.api.get() {
+                desired.homes = api.homes.borrow().clone();
+            }
             let problems = controller.apply(&desired, now_s());
             // Every node finds the same problems, but for its ports.
             let to_tell = problems.iter().filter(|problem| leads || problem.reason == Problem::PORT_IN_USE);
             let before = std::mem::replace(&mut told, to_tell.cloned().collect());
             self.emit_events(told.difference(&before).cloned().collect()).await;
-            let report = Report { ports: controller.open_ports(), closed: controller.closed_ports(), problems };
+            let (ports, closed) = (controller.open_ports(), controller.closed_ports());
+            let report = Report { ports, closed, problems, visited: controller.visited_by_internet() };
             if report.ports != self.report.borrow().ports {
                 info!(ports = ?report.ports, "the ports that serve Ingresses have changed");
             }
@@ -213,7 +219,15 @@ fn read(node: &Node) -> Desired {
     let kept = node.network_host().into_iter().flat_map(|host| &host.kept_ports);
     let kept = kept.filter(|(protocol, _)| *protocol == Protocol::Tcp).map(|(_, port)| (*port, KEPT.to_owned()));
     let is_guarded = node.offer().is_guarded();
-    Desired { routing, secrets, acme, release: node.release(), taken_ports: kept.collect(), is_guarded }
+    Desired {
+        routing,
+        secrets,
+        acme,
+        release: node.release(),
+        taken_ports: kept.collect(),
+        is_guarded,
+        ..Desired::default()
+    }
 }
 
 /// The ports that the packet filter leads elsewhere: binding them would succeed, and get nothing.

@@ -15,18 +15,20 @@ use skein_model::network::service::ServiceSpec;
 use skein_net::NetHandle;
 use tracing::info;
 
-use super::addresses::reachable;
+use super::addresses::{home_networks, reachable};
 use super::checkup;
 use crate::core_handle::{CoreHandle, Stopped};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The most nodes that a sentence names.
 const MAX_NAMED: usize = 4;
+const PRIVATE: &str = "The internet does not reach it at any node, as its annotation skein.dev/public says.";
 
 /// Applies the node's offer once. Call it before the API listens.
 pub(super) async fn apply(core: &CoreHandle, net: &NetHandle, api: &Shell) -> Result<Offer, Stopped> {
     let offer = core.query(|node, _| node.offer()).await?;
     api.is_guarded.store(offer == Offer::Guarded, Ordering::Relaxed);
+    api.homes.send_replace(home_networks());
     net.set_discovery(!silences_mdns(offer));
     Ok(offer)
 }
@@ -66,18 +68,26 @@ pub(super) fn service_warning(node: &Node, spec: &ServiceSpec) -> Option<String>
 /// The line of `skein why` on whether the internet reaches a Service.
 pub(super) fn explain_service(node: &Node, name: &NameIn) -> Option<String> {
     let spec = node.projection().network()?.endpoints.spec(name).filter(|spec| spec.is_on_nodes())?;
+    if spec.is_public == Some(false) {
+        return Some(PRIVATE.to_owned());
+    }
     Some(sentence(&guarded_nodes(node)?, "it", spec.is_public == Some(true)))
 }
 
 /// The same for each host of an Ingress.
 pub(super) fn explain_ingress(node: &Node, name: &NameIn) -> Vec<String> {
     let ingress = node.served_ingresses().into_iter().find(|(_, served, _)| served == name);
-    let Some((nodes, (_, _, ingress))) = guarded_nodes(node).zip(ingress) else { return Vec::new() };
-    match ingress["metadata"]["annotations"][ANNOTATION].as_str() {
+    let Some((_, _, ingress)) = ingress else { return Vec::new() };
+    let said = ingress["metadata"]["annotations"][ANNOTATION].as_str();
+    if said.is_some_and(|said| !said.trim().eq_ignore_ascii_case("true")) {
+        return vec![PRIVATE.to_owned()];
+    }
+    let Some(nodes) = guarded_nodes(node) else { return Vec::new() };
+    match said {
         None if hosts(ingress).next().is_some() => {
             hosts(ingress).map(|host| sentence(&nodes, host, is_for_internet(host))).collect()
         }
-        said => vec![sentence(&nodes, "it", said.is_some_and(|said| said.trim().eq_ignore_ascii_case("true")))],
+        said => vec![sentence(&nodes, "it", said.is_some())],
     }
 }
 

@@ -11,7 +11,9 @@ use skein_kube::resource::{self, PODS};
 use skein_model::conflicts;
 use skein_model::custom::{DEFINITION_KIND, MISSING, Missing, is_custom};
 use skein_model::network::arp::ArpState;
+use skein_model::network::endpoints::NameIn;
 use skein_model::network::service::SERVICE_KIND;
+use skein_model::network::tenancy::{Asset, Losses};
 use skein_model::objects::{NODE_KIND, account};
 use skein_model::rendered::{ApiRef, rfc3339};
 
@@ -187,6 +189,19 @@ pub(super) fn of_address(node: &Node, service: Option<&(Arc<str>, Arc<str>)>) ->
     }
 }
 
+/// What a Service of a namespace's user does not get.
+fn of_confinement(node: &Node, name: &NameIn) -> Vec<String> {
+    let Some(endpoints) = node.projection().network().map(|seen| &seen.endpoints) else { return Vec::new() };
+    let confined = endpoints.spec(name).filter(|spec| spec.is_address_confined());
+    let address = confined.and_then(|spec| spec.fixed_address).map(Asset::Address);
+    let losses = Losses::of_services(endpoints);
+    address
+        .iter()
+        .chain(losses.of_object(name))
+        .map(|asset| format!("Since no administrator has written it, {}.", asset.loss()))
+        .collect()
+}
+
 /// Network problems. For a node or pod: no pod network, or a blocked tunnel. For a Service: unavailable ports on this node, and LAN name
 /// conflicts.
 fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
@@ -201,6 +216,7 @@ fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
         let address = of_address(node, Some(&(object.namespace.clone(), object.name.clone())));
         let lines = address.into_iter().chain(refused).chain(unnamed.map(|why| format!("On the LAN {why}.")));
         return lines
+            .chain(of_confinement(node, &(object.namespace.clone(), object.name.clone())))
             .chain(super::public::explain_service(node, &(object.namespace.clone(), object.name.clone())))
             .collect();
     }

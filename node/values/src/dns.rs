@@ -8,6 +8,8 @@ pub const NETWORKS_ANNOTATION: &str = "skein.dev/networks";
 pub const MAX_NETWORKS: usize = 16;
 /// The annotation of a Service that passes all ports with a further IPv4 address, at which pods and nodes reach it alike.
 pub const FIXED_ADDRESS_ANNOTATION: &str = "skein.dev/fixed-address";
+/// The annotation in which the API notes what a namespace's user has asked for in a Service or an Ingress.
+pub const CONFINED_ANNOTATION: &str = "tenancy.skein.dev/confined";
 /// The annotation of a pod with the servers that resolve names outside the cluster for it, separated by commas.
 pub const UPSTREAMS_ANNOTATION: &str = "skein.dev/dns-upstreams";
 /// The most upstream servers of a pod, as in the C library.

@@ -8,6 +8,7 @@ pub mod devices;
 pub mod dns;
 pub mod engine;
 pub mod extension;
+pub mod image;
 pub mod json;
 pub mod kind;
 pub mod lineage;

@@ -103,7 +103,9 @@ pub async fn create_prepared(
     // Before the turn at the quotas, which a webhook that hangs must not hold.
     Box::pin(built_in::validate(shell, asked, &target, None, &prepared.object)).await?;
     let _turn = quotas::admit(shell, &target, None, &prepared.object).await?;
-    prepared.warnings.extend(services::admit(shell, &target, None, &mut prepared.object).await?);
+    prepared
+        .warnings
+        .extend(Box::pin(crate::tenancy::admit(shell, asked.call, &target, None, &mut prepared.object)).await?);
     prepared.warnings.extend(services::without_network(shell, resource).await?);
     prepared.warnings.extend(too_early::warning(shell, &target).await?);
     prepared.warnings.extend(token_secrets::warning(shell, &target, &prepared.object).await?);

@@ -20,7 +20,7 @@ use crate::backend::Rendered;
 use crate::read::{self, object_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::shell::Shell;
-use crate::{copies, derived, limits, quotas, services, snapshots};
+use crate::{copies, derived, limits, quotas, snapshots};
 
 /// An object after a write.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ pub async fn update(
     // Before the turn at the quotas, which a webhook that hangs must not hold.
     Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
     let _turn = quotas::admit(shell, target, Some(current), &new).await?;
-    warnings.extend(services::admit(shell, target, Some(current), &mut new).await?);
+    warnings.extend(Box::pin(crate::tenancy::admit(shell, asked.call, target, Some(current), &mut new)).await?);
     let mut old = storable(resource, &current.value);
     warnings.extend(keep_derived(&key, &old, &mut new));
     // The answer, if nothing is left to read after the write.

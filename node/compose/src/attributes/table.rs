@@ -202,7 +202,7 @@ const HEALTHCHECK: Shape = Object(&[
 #[rustfmt::skip]
 const MEMBERSHIP: Shape = Object(&[
     part("aliases", SET),
-    row("ipv4_address", Text, "one for a service, and the whole cluster's: no other project may have it"),
+    row("ipv4_address", Text, "one for a service; an administrator's is the whole cluster's, anybody else's counts only in its project"),
     idle("ipv6_address", Text, "pods have IPv4 addresses"),
     idle("interface_name", Text, ONE_INTERFACE),
     idle("priority", Integer, ONE_INTERFACE),

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use skein_values::dns::CONFINED_ANNOTATION;
 
 use super::start::{Here, resume, set_order};
 use super::{DockerContainer, Step, claims_of, docker, is_finished, is_stopped, remove, room, switch};
@@ -317,6 +318,8 @@ impl<'a> Planner<'a> {
         {
             let others =
                 self.cluster.all("Service").filter(|one| one["metadata"]["namespace"] != *self.cluster.namespace);
+            // The address of a namespace's user counts only there.
+            let others = others.filter(|one| annotation(one, CONFINED_ANNOTATION).is_none());
             let mut all = others.chain(translation.objects.iter().filter(|one| *one != own));
             if let Some(other) = all.find(|one| annotation(one, FIXED_ADDRESS) == Some(address)) {
                 let holder = format!("{}/{}", other["metadata"]["namespace"].text(), name_of(other));

@@ -130,6 +130,9 @@ fn a_fixed_address_is_one_services_alone() {
     assert_eq!(world.up(&folder), [""; 0]);
     world.get("Service", "a")["metadata"]["namespace"] = "mail".into();
     assert!(world.plan(&folder).unwrap_err()[0].ends_with("mail/a has the address 172.22.1.254; choose another"));
+    let services = world.objects.iter_mut().filter(|object| object["metadata"]["namespace"] == "mail");
+    services.for_each(|service| service["metadata"]["annotations"]["tenancy.skein.dev/confined"] = "{}".into());
+    assert!(world.plan(&folder).is_ok(), "the address of a namespace's user counts only there");
 }
 
 #[test]

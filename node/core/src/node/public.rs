@@ -15,11 +15,16 @@ impl Node {
     /// What this node offers visitors with global addresses.
     #[must_use]
     pub fn offer(&self) -> Offer {
-        let object = self.own_node_object().and_then(|key| self.store.object(&key));
-        let label = object.and_then(|object| object.get(LABEL_LEAF)).and_then(Scalar::as_str);
+        let (object, label) = (self.own_node_object(), self.internet_label());
         let mut dialled_at = self.paths_of(&self.me).into_iter().flat_map(|paths| &paths.dialled_at);
         let is_reached = has_global_address(&self.status) || dialled_at.any(|address| is_global(address.ip()));
         Offer::of(label, is_reached && (object.is_none() || self.has_other_sites()), self.joined_earlier)
+    }
+
+    /// What an administrator has chosen for this node to offer.
+    #[must_use]
+    pub fn internet_label(&self) -> Option<&str> {
+        self.store.object(&self.own_node_object()?)?.get(LABEL_LEAF).and_then(Scalar::as_str)
     }
 
     /// Says that this node joined its cluster with an earlier release. Call it right after the start.

@@ -1,6 +1,7 @@
 //! Turns Ingresses into one routing table, with the certificates that it needs and what is wrong with each.
 //!
-//! Ingresses merge: of two rules for the same host and path, the older Ingress's wins. Parsing is total.
+//! Ingresses merge: of two rules for the same host and path, the older Ingress's wins. A namespace's user gets no host of another
+//! namespace, by the rules of [`super::tenancy`]. Parsing is total.
 
 mod annotations;
 mod options;
@@ -25,8 +26,9 @@ pub use self::table::{Backend, Route, Table};
 use super::endpoints::{Endpoints, NameIn};
 use super::names::ZONE;
 use super::plan::{ENDPOINTS_LIMIT, Protocol};
-use super::public::is_for_internet;
+use super::public::Audience;
 use super::service::{Port, ServiceSpec, ServiceType, Target};
+use super::tenancy::{Asset, Confinement, Losses};
 
 /// The stored kind of Ingresses.
 pub const INGRESS_KIND: &str = "Ingress.networking.k8s.io";
@@ -64,6 +66,8 @@ pub struct Routing {
     pub certificates: Vec<Certificate>,
     /// The Ingresses that ask for a password.
     pub logins: Vec<(NameIn, Login)>,
+    /// The Ingresses with a route that is private only by its name.
+    pub privately_named: BTreeSet<NameIn>,
     /// What keeps an Ingress from working as written, as parts of sentences.
     pub problems: BTreeSet<(NameIn, String)>,
 }
@@ -84,6 +88,11 @@ pub fn is_served<'a>(ingress: &Value, classes: impl IntoIterator<Item = (&'a str
 /// The hosts that an Ingress's rules name.
 pub fn hosts(ingress: &Value) -> impl Iterator<Item = &str> {
     elements(&ingress["spec"]["rules"]).filter_map(|rule| rule["host"].as_str()).filter(|host| !host.is_empty())
+}
+
+/// The Service that decides who may visit an Ingress.
+pub(super) fn gate_of(name: &NameIn, ingress: &Value) -> Option<NameIn> {
+    Annotations::of(name, ingress, false).options.gate.map(|gate| gate.service.0)
 }
 
 /// Which of a Service's ports a backend names.
@@ -115,19 +124,30 @@ impl Routing {
     ) -> Self {
         let mut routing = Routing::default();
         let (mut certified, mut only_https) = (BTreeSet::new(), Vec::new());
+        let ingresses = Vec::from_iter(ingresses);
+        let losses = Losses::of_ingresses(&ingresses);
         for (name, ingress) in ingresses {
+            let is_lost =
+                |host: &str| losses.of_object(&name).any(|lost| matches!(lost, Asset::Host(it) if it == host));
+            let confinement = Confinement::of(ingress);
             let is_unchanged = unchanged.contains(&name);
             let mut annotations = Annotations::of(&name, ingress, is_unchanged);
             let options = std::mem::take(&mut annotations.options);
             let ((http, https), is_public) = (annotations.ports, annotations.is_public);
             routing.logins.extend(options.login.clone().map(|login| (name.clone(), login)));
-            routing.certificates.extend(certificates(&name, ingress, annotations.wants_tls, &mut certified));
+            routing.certificates.extend(certificates(&name, ingress, annotations.wants_tls, &is_lost, &mut certified));
             let mut reader = Reader { name: &name, endpoints, is_unchanged, annotations, options: Arc::default() };
             reader.set_options(options);
             let rules = reader.rules(&ingress["spec"]);
             let mut problems = reader.annotations.problems;
-            for mut rule in rules {
-                rule.route.is_public = is_public.unwrap_or_else(|| is_for_internet(rule.host));
+            problems.extend(losses.of_object(&name).map(Asset::loss));
+            for mut rule in rules.into_iter().filter(|rule| !is_lost(rule.host)) {
+                rule.route.audience = Audience::of(is_public, rule.host);
+                rule.route.is_confined =
+                    confinement.as_ref().is_some_and(|it| it.confines(&Asset::Host(rule.host.into())));
+                if rule.route.audience == Audience::PrivateName {
+                    routing.privately_named.insert(name.clone());
+                }
                 for is_tls in [http.then_some(false), https.then_some(true)].into_iter().flatten() {
                     let holder = routing.table.insert(rule.host, rule.place.clone(), is_tls, rule.route.clone());
                     if holder != name && !matches!(rule.place, Place::Default) {
@@ -150,8 +170,14 @@ impl Routing {
     }
 }
 
-/// An Ingress's certificates, for the hosts that are not `certified` yet.
-fn certificates(name: &NameIn, ingress: &Value, wants_tls: bool, certified: &mut BTreeSet<String>) -> Vec<Certificate> {
+/// An Ingress's certificates, for the hosts that are its own and not `certified` yet.
+fn certificates(
+    name: &NameIn,
+    ingress: &Value,
+    wants_tls: bool,
+    is_lost: &dyn Fn(&str) -> bool,
+    certified: &mut BTreeSet<String>,
+) -> Vec<Certificate> {
     let mut by_secret: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let (tls, for_all_hosts) = (&ingress["spec"]["tls"], Value::Null);
     for entry in elements(tls).chain((wants_tls && tls[0].is_null()).then_some(&for_all_hosts)) {
@@ -159,11 +185,15 @@ fn certificates(name: &NameIn, ingress: &Value, wants_tls: bool, certified: &mut
         let secret = secret.map_or_else(|| format!("{}-tls", name.1), str::to_owned);
         let named: Vec<&str> = elements(&entry["hosts"]).filter_map(Value::as_str).collect();
         let named = if named.is_empty() { hosts(ingress).collect() } else { named };
-        let new = named.into_iter().map(str::to_owned).filter(|host| certified.insert(host.clone()));
+        let new = named
+            .into_iter()
+            .filter(|host| !is_lost(host))
+            .map(str::to_owned)
+            .filter(|host| certified.insert(host.clone()));
         by_secret.entry(secret).or_default().extend(new);
     }
     let has_hosts = hosts(ingress).next().is_some();
-    let needed = by_secret.into_iter().filter(|(_, hosts)| !hosts.is_empty() || !has_hosts);
+    let needed = by_secret.into_iter().filter(|(_, hosts)| !hosts.is_empty() || !(has_hosts || is_lost("")));
     let certificate = |(secret, hosts): (String, BTreeSet<String>)| Certificate {
         ingress: name.clone(),
         secret: (name.0.clone(), secret.into()),
@@ -253,7 +283,8 @@ impl Reader<'_> {
             Backend::default()
         });
         let backend = if self.annotations.is_withheld { withheld() } else { Arc::new(backend) };
-        Route { ingress: self.name.clone(), backend, options: self.options.clone(), rewrite: None, is_public: false }
+        let (ingress, options) = (self.name.clone(), self.options.clone());
+        Route { ingress, backend, options, rewrite: None, audience: Audience::Private, is_confined: false }
     }
 
     fn backend(&self, backend: &Value) -> Result<Backend, String> {
@@ -269,7 +300,15 @@ impl Reader<'_> {
         let host = spec.external_name.as_str();
         // The proxy asks the machine's resolver, which does not know the cluster's names.
         let inside = host.strip_suffix(ZONE).and_then(|rest| rest.strip_suffix(".svc."));
-        if let Some((name, namespace)) = inside.and_then(|rest| rest.split_once('.')) {
+        let inside = inside.and_then(|rest| rest.split_once('.'));
+        if inside.is_none_or(|(_, namespace)| *namespace != *self.name.0)
+            && spec.confines(&Asset::External(host.into()))
+        {
+            return Err(format!(
+                "Service {name} leads out of its namespace, where an Ingress follows only if an administrator has written that Service"
+            ));
+        }
+        if let Some((name, namespace)) = inside {
             return self.port(&(namespace.into(), name.into()), &serde_json::json!({"number": number}));
         }
         if host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|address| !is_external(address)) {

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::endpoints::{Endpoint, Endpoints, NameIn};
 use super::plan::GATEWAY;
 use super::service::{Port, ServiceSpec, ServiceType};
+use super::tenancy::{Asset, Losses};
 
 /// The cluster's DNS suffix.
 pub const ZONE: &str = "cluster.local";
@@ -77,8 +78,9 @@ impl Zone {
         if endpoints.spec(&("kube-system".into(), "kube-dns".into())).is_none() {
             zone.add(format!("kube-dns.kube-system.svc.{ZONE}"), Record::A(GATEWAY));
         }
+        let losses = Losses::of_services(endpoints);
         for (name, service) in endpoints.services() {
-            zone.add_service(name, service, endpoints);
+            zone.add_service(name, service, endpoints, &losses);
         }
         zone
     }
@@ -98,7 +100,7 @@ impl Zone {
         self.names.iter().map(|(name, records)| (name.as_str(), records))
     }
 
-    fn add_service(&mut self, name: &NameIn, service: &ServiceSpec, endpoints: &Endpoints) {
+    fn add_service(&mut self, name: &NameIn, service: &ServiceSpec, endpoints: &Endpoints, losses: &Losses) {
         let (namespace, own) = name;
         let within = |label: &str| format!("{label}.{namespace}.svc.{ZONE}");
         let whole = within(own);
@@ -106,7 +108,8 @@ impl Zone {
         let is_free = |name: &&String| endpoints.spec(&(namespace.clone(), name.as_str().into())).is_none();
         let further = service.names.iter().filter(is_free).map(|name| within(name));
         let mut called: Vec<String> = std::iter::once(whole.clone()).chain(further).collect();
-        for network in &service.networks {
+        let is_its = |network: &&String| losses.of_object(name).all(|lost| *lost != Asset::Network((*network).clone()));
+        for network in service.networks.iter().filter(is_its) {
             let labels = service.names.iter().map(String::as_str).chain([&**own]);
             called.extend(labels.map(|label| format!("{label}.{network}.{SHARED}.{ZONE}")));
         }

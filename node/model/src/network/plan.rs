@@ -57,6 +57,17 @@ pub struct Plan {
     pub outside: Outside,
 }
 
+impl Plan {
+    /// The Service that a pod reaches at a fixed address.
+    #[must_use]
+    pub fn service_at(&self, pod: &Pod, address: Ipv4Addr) -> Option<&Service> {
+        let there = || self.services.iter().filter(|service| service.fixed_address == Some(address));
+        let own =
+            there().find(|service| service.is_address_confined && service.name.namespace() == pod.name.namespace());
+        own.or_else(|| there().find(|service| !service.is_address_confined))
+    }
+}
+
 /// The addresses and ports around a node's pod network.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -74,6 +85,9 @@ pub struct Outside {
     /// On a [guarded](super::public) node, the only Services that visitors with global addresses reach.
     #[serde(default)]
     pub public_services: Option<Vec<Name>>,
+    /// The Services that such visitors reach on no node.
+    #[serde(default)]
+    pub private_services: Vec<Name>,
     /// On a guarded node, the TCP port for copies of replicated volumes. Visitors do not reach it.
     #[serde(default)]
     pub copies_port: Option<u16>,
@@ -227,6 +241,9 @@ pub struct Service {
     /// A further address that leads here on all ports, unless it is the host's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fixed_address: Option<Ipv4Addr>,
+    /// Whether that address counts only for the pods of its namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_address_confined: bool,
     /// `externalIPs`: addresses routed to this node externally.
     pub external_addresses: Vec<Ipv4Addr>,
     /// `ports`.
@@ -366,6 +383,12 @@ impl Name {
         let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '.' | '/');
         let sound = text.len() <= NAME_BYTES && text.chars().all(fits) && text.split('/').all(|part| !part.is_empty());
         if sound { Ok(Self(text)) } else { Err(NotAName(text)) }
+    }
+
+    /// Its first part.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.0.split_once('/').map_or(&self.0, |(namespace, _)| namespace)
     }
 
     /// The name.

@@ -225,7 +225,8 @@ impl NetworkPlanner {
                 spared: spared(from, &services, &host_ports),
                 is_stub_taken: from.older.host_ports.contains(&(Protocol::Udp, 53)),
                 proxy_clients: from.older.proxy_clients(&policies),
-                public_services: from.is_guarded.then(|| self.public_services(from.endpoints)),
+                public_services: from.is_guarded.then(|| self.services_that_say(true, from.endpoints)),
+                private_services: self.services_that_say(false, from.endpoints),
                 copies_port: from.host.port.checked_add(1).filter(|_| from.is_guarded),
             },
             services,
@@ -235,9 +236,9 @@ impl NetworkPlanner {
         Some((plan, refused))
     }
 
-    fn public_services(&self, endpoints: &Endpoints) -> Vec<Name> {
-        let is_public = |name: &NameIn| endpoints.spec(name).is_some_and(|spec| spec.is_public == Some(true));
-        self.services.iter().filter(|(name, _)| is_public(name)).map(|(_, service)| service.name.clone()).collect()
+    fn services_that_say(&self, is_public: bool, endpoints: &Endpoints) -> Vec<Name> {
+        let says = |name: &NameIn| endpoints.spec(name).is_some_and(|spec| spec.is_public == Some(is_public));
+        self.services.iter().filter(|(name, _)| says(name)).map(|(_, service)| service.name.clone()).collect()
     }
 
     fn lan_addresses(&self, from: &Sources<'_>) -> Vec<LanAddress> {
@@ -337,6 +338,7 @@ fn service(name: &NameIn, spec: &ServiceSpec, endpoints: &Endpoints, node_name: 
         name: Name::new(format!("{}/{}", name.0, name.1)).ok()?,
         address: spec.address,
         fixed_address: spec.fixed_address,
+        is_address_confined: spec.is_address_confined(),
         external_addresses: spec.external_addresses.clone(),
         ports,
         internal: if is_api { Reach::Local } else { spec.internal },

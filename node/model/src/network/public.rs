@@ -6,10 +6,14 @@
 //!    Services that say `skein.dev/public: "true"`. Otherwise renting a server would publish all that the home has.
 //! 3. A node that does not know its cluster yet counts as one of several sites, so that there is no moment in which it is open.
 //! 4. A node that joined with an earlier release may be serving the internet on purpose. It goes on until its label says otherwise.
+//! 5. What says `skein.dev/public: "false"` is offered by no node. Behind a forwarded port a node cannot know that it is public.
+//! 6. A home's LAN has global IPv6 addresses, and is not the internet. It is told from a provider's network by an interface that has
+//!    only private IPv4 addresses, at which the same neighbours are let in anyway; or none, and a unique local one.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 
 /// The label of a Node that chooses what it offers: `guarded`, `api` or `open`.
 pub const LABEL: &str = "skein.dev/internet";
@@ -29,24 +33,69 @@ pub const PRIVATE_RANGES: [Ipv4Net; 7] = [
     Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 0, 0), 16),
 ];
 
-/// Domains that no public authority certifies (RFCs 2606, 6761, 6762, 8375), and those that home routers use.
-const PRIVATE_DOMAINS: [&str; 15] = [
-    "arpa",
-    "corp",
-    "example",
-    "example.com",
-    "example.net",
-    "example.org",
-    "fritz.box",
-    "home",
-    "internal",
-    "invalid",
-    "lan",
-    "local",
-    "localdomain",
-    "localhost",
-    "test",
-];
+/// The domains below public top-level ones that no public authority certifies (RFCs 2606, 8375), or that home routers use.
+const PRIVATE_DOMAINS: [&str; 5] = ["arpa", "example.com", "example.net", "example.org", "fritz.box"];
+/// The length of a LAN's IPv6 prefix (RFC 4291).
+const LAN_PREFIX_BITS: u8 = 64;
+
+/// For whom a route of an Ingress is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    /// For the internet too.
+    Public,
+    /// Its host is no public name, so guarded nodes keep the internet out.
+    PrivateName,
+    /// Its Ingress says so, and all nodes do.
+    Private,
+}
+
+impl Audience {
+    /// That of a host, where `is_public` is what its Ingress's [`ANNOTATION`] says.
+    #[must_use]
+    pub fn of(is_public: Option<bool>, host: &str) -> Self {
+        match is_public {
+            Some(false) => Audience::Private,
+            None if !is_for_internet(host) => Audience::PrivateName,
+            _ => Audience::Public,
+        }
+    }
+
+    /// Whether a node serves it to a visitor from the internet.
+    #[must_use]
+    pub fn includes_internet(self, is_guarded: bool) -> bool {
+        self == Audience::Public || (self == Audience::PrivateName && !is_guarded)
+    }
+}
+
+/// The global IPv6 prefixes of the home networks that a machine is in.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HomeNetworks(BTreeSet<Ipv6Net>);
+
+impl HomeNetworks {
+    /// Finds them by rule 6, from the addresses of each interface.
+    pub fn of<'a>(interfaces: impl IntoIterator<Item = &'a [IpAddr]>) -> Self {
+        let is_home = |addresses: &&[IpAddr]| {
+            let is_private = |address: &IpAddr| match address {
+                IpAddr::V4(v4) => v4.is_private(),
+                IpAddr::V6(v6) => v6.is_unique_local() && !addresses.iter().any(IpAddr::is_ipv4),
+            };
+            addresses.iter().any(is_private)
+                && !addresses.iter().any(|address| address.is_ipv4() && is_global(*address))
+        };
+        let prefix = |address: &IpAddr| match address {
+            IpAddr::V6(v6) if is_global(*address) => Some(Ipv6Net::new_assert(*v6, LAN_PREFIX_BITS).trunc()),
+            _ => None,
+        };
+        HomeNetworks(interfaces.into_iter().filter(is_home).flatten().filter_map(prefix).collect())
+    }
+
+    /// Whether a client comes from the internet.
+    #[must_use]
+    pub fn is_internet(&self, client: IpAddr) -> bool {
+        let is_at_home = matches!(client, IpAddr::V6(v6) if self.0.iter().any(|network| network.contains(&v6)));
+        is_global(client) && !is_at_home
+    }
+}
 
 /// What a node offers visitors with global addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -94,11 +143,11 @@ pub fn is_global(address: IpAddr) -> bool {
     }
 }
 
-/// Whether a public authority would certify a host.
+/// Whether a public authority would certify a host. It must be below one of IANA's top-level domains.
 #[must_use]
 pub fn is_public_name(host: &str) -> bool {
     let is_in = |domain: &str| host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    host.contains('.') && !PRIVATE_DOMAINS.into_iter().any(is_in)
+    host.rsplit_once('.').is_some_and(|(_, top)| tld::exist(top)) && !PRIVATE_DOMAINS.into_iter().any(is_in)
 }
 
 /// Whether an Ingress's host is meant for the internet, going by its name. Names such as `nas.192-168-1-5.sslip.io` lead into a LAN,
@@ -140,13 +189,26 @@ mod tests {
             "",
             "nas",
             "nas.local",
+            "nas.homelab",
+            "nas.lab",
+            "nas.intranet",
+            "nas.private",
+            "nas.lan",
+            "nas.home",
+            "nas.internal",
+            "nas.test",
+            "nas.fritz.box",
             "*.home.arpa",
             "nas.192-168-1-5.sslip.io",
             "a.10.0.0.7.nip.io",
             "nas.tail1.ts.net",
         ];
         assert_eq!(private.into_iter().find(|host| is_for_internet(host)), None);
-        assert!(["shop.skein.dev", "*.skein.dev", "203-0-113-9.sslip.io"].into_iter().all(is_for_internet));
+        assert!(
+            ["shop.skein.dev", "*.skein.dev", "203-0-113-9.sslip.io", "a.xn--p1ai", "my.box"]
+                .into_iter()
+                .all(is_for_internet)
+        );
     }
 
     #[test]
@@ -158,5 +220,31 @@ mod tests {
         assert_eq!(offers(Some("open")), [Offer::All; 3]);
         assert_eq!(offers(Some("api")), [Offer::GuardedWithApi; 3]);
         assert_eq!(offers(Some("opne")), [Offer::Guarded; 3]);
+    }
+
+    #[test]
+    fn a_neighbour_at_home_is_not_the_internet_and_one_at_a_provider_is() {
+        let is_internet = |own: &[&str], client: &str| {
+            let own: Vec<IpAddr> =
+                own.iter().chain(&["2001:db8:1::2", "fe80::2"]).map(|it| it.parse().unwrap()).collect();
+            let bridge = [IpAddr::from([172, 17, 0, 1])];
+            HomeNetworks::of([&own[..], &bridge]).is_internet(client.parse().unwrap())
+        };
+        for home in [&["192.168.178.2"][..], &["fd00::2"]] {
+            assert!(!is_internet(home, "2001:db8:1::9"), "{home:?}");
+            assert!(is_internet(home, "2001:db8:1:1::9") && is_internet(home, "::ffff:203.0.113.9"), "{home:?}");
+        }
+        for provider in [&["203.0.113.2"][..], &["203.0.113.2", "10.10.0.2"], &["100.64.0.2"], &[]] {
+            assert!(is_internet(provider, "2001:db8:1::9") && is_internet(provider, "203.0.113.9"), "{provider:?}");
+        }
+    }
+
+    #[test]
+    fn what_says_that_it_is_private_is_so_on_every_node() {
+        let served =
+            |said, host| [false, true].map(|is_guarded| Audience::of(said, host).includes_internet(is_guarded));
+        assert_eq!(served(Some(false), "shop.skein.dev"), [false, false]);
+        assert_eq!(served(None, "nas.lan"), [true, false]);
+        assert_eq!([served(Some(true), "nas.lan"), served(None, "shop.skein.dev")], [[true, true]; 2]);
     }
 }

@@ -11,6 +11,7 @@ use skein_values::json::elements;
 pub use skein_values::kind::SERVICE_KIND;
 
 use super::plan::{Protocol, Reach};
+use super::tenancy::{Asset, Confinement};
 use crate::objects::needs::text_map;
 
 /// The annotation with a Service's comma-separated aliases in its namespace. They may contain characters that Kubernetes rejects, such
@@ -64,7 +65,7 @@ pub struct ServiceSpec {
     pub all_ports: bool,
     /// Whether it leads to other sites although the own one has a ready pod.
     pub all_sites: bool,
-    /// Whether guarded nodes offer it to the internet; `None`: it does not say, so they do not.
+    /// Whether all nodes offer it to the internet, or none; `None`: those that are not guarded.
     pub is_public: Option<bool>,
     /// `externalName`.
     pub external_name: String,
@@ -94,6 +95,8 @@ pub struct ServiceSpec {
     pub lan_address: Option<Ipv4Addr>,
     /// The ports of the nodes that somebody else had when it asked for them.
     pub waits_for: BTreeSet<(Protocol, u16)>,
+    /// Set if a namespace's user has asked for something in it.
+    pub confinement: Option<Confinement>,
 }
 
 /// One port of a Service.
@@ -166,7 +169,18 @@ impl ServiceSpec {
             wished_address: wishes.find_map(|wish| wish.trim().parse().ok()),
             lan_address: annotation(LAN_ADDRESS).parse().ok(),
             waits_for: annotation(WAITS_FOR).split(',').filter_map(named_port).collect(),
+            confinement: Confinement::of(service),
         }
+    }
+
+    /// Whether its fixed address counts only for the pods of its namespace.
+    #[must_use]
+    pub fn is_address_confined(&self) -> bool {
+        self.fixed_address.is_some_and(|address| self.confines(&Asset::Address(address)))
+    }
+
+    pub(super) fn confines(&self, asset: &Asset) -> bool {
+        self.confinement.as_ref().is_some_and(|confinement| confinement.confines(asset))
     }
 
     /// The ports that it asks for as a LoadBalancer.

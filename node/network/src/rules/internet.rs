@@ -1,6 +1,6 @@
-//! What visitors with global addresses reach on a [guarded](skein_model::network::public) node.
+//! What visitors with global addresses reach on a [guarded](skein_model::network::public) node, and what on none.
 //!
-//! Their packets are translated only for public Services. All others arrive at the host as they were sent, as if there were no Services
+//! There their packets are translated only for public Services. All others arrive at the host as they were sent, as if there were no Services
 //! and no host ports, and so the host's own firewall applies to them.
 
 use std::net::IpAddr;
@@ -13,8 +13,16 @@ use crate::plan::{Plan, Service, ServicePort};
 
 /// Call it last, since it leads to the chains of Services.
 pub(super) fn add(table: &mut Table, plan: &Plan) {
-    let Some(public) = &plan.outside.public_services else { return };
     let from_internet = format!("iifname != \"lo\" iifname != \"sk*\" ip saddr != {}", set(PRIVATE_RANGES));
+    for service in plan.services.iter().filter(|service| plan.outside.private_services.contains(&service.name)) {
+        for port in &service.ports {
+            if let Some(outer) = table.chains.get_mut(&format!("ext-{}", key_of(service, port))) {
+                // Among the rules for translation this means: leave it as it is.
+                outer.rules.insert(0, format!("{from_internet} accept"));
+            }
+        }
+    }
+    let Some(public) = &plan.outside.public_services else { return };
     let offered = plan.services.iter().filter(|service| public.contains(&service.name));
     let ports = offered.flat_map(|service| service.ports.iter().map(move |port| (service, port)));
     let ways = ports.flat_map(|(service, port)| ways_to(table, plan, service, port)).collect();

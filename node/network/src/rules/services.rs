@@ -8,6 +8,7 @@
 //! | `lb-NAME/PORT` | the same, if the source range fits |
 //! | `ep-NAME/PORT/ENDPOINT` | one endpoint, and remembers the client |
 //! | `fixed-NAME/PORT` | one of the first two, unless the fixed address is the host's |
+//! | `confined` | the fixed addresses that count only for one namespace's pods |
 //! | `host-PORT` | a pod's host port |
 //! | `proxy` | this node's Ingress proxy |
 
@@ -57,6 +58,29 @@ pub(super) fn add(table: &mut Table, plan: &Plan) {
         for port in &service.ports {
             Port::new(plan.node.cluster, service, port).add(table, own);
         }
+    }
+    add_confined(table, plan);
+}
+
+/// Such an address comes before all others of the cluster, also while its Service has no pods.
+fn add_confined(table: &mut Table, plan: &Plan) {
+    let mut rules = Vec::new();
+    for service in plan.services.iter().filter(|service| service.is_address_confined) {
+        let pods = plan.pods.iter().filter(|pod| pod.name.namespace() == service.name.namespace());
+        let pods: Vec<Ipv4Addr> = pods.map(|pod| pod.address).collect();
+        let Some((fixed, own)) = service.fixed_address.zip(service.address).filter(|_| !pods.is_empty()) else {
+            continue;
+        };
+        for port in service.ports.iter().filter(|port| port.port == 0) {
+            let name = format!("fixed-{}", key_of(service, port));
+            // What arrives for the cluster IP untranslated is refused.
+            table.chain(name.clone(), vec![format!("fib daddr type != local dnat to {own}")]);
+            rules.push(format!("ip daddr {fixed} ip saddr {} meta l4proto {} jump {name}", set(&pods), port.protocol));
+        }
+    }
+    if let Some(dispatch) = table.chains.get_mut("dispatch").filter(|_| !rules.is_empty()) {
+        dispatch.rules.insert(0, "jump confined".to_owned());
+        table.chain("confined".to_owned(), rules);
     }
 }
 
@@ -175,7 +199,9 @@ impl<'a> Port<'a> {
             if let Some(fixed) = self.service.fixed_address.filter(|_| map == WHOLE) {
                 // The host keeps its own ports, such as that of SSH.
                 let name = format!("fixed-{}", self.key);
-                table.element(WHOLE, format!("{fixed} . {at}"), format!("jump {name}"));
+                if !self.service.is_address_confined {
+                    table.element(WHOLE, format!("{fixed} . {at}"), format!("jump {name}"));
+                }
                 table.chain(name, vec![format!("fib daddr type != local goto {way}-{}", self.key)]);
             }
         }

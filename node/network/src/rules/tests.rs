@@ -54,6 +54,7 @@ fn service(ports: Vec<ServicePort>) -> Service {
         name: Name::new("default/web").unwrap(),
         address: Some(Ipv4Addr::new(10, 95, 0, 10)),
         fixed_address: None,
+        is_address_confined: false,
         external_addresses: Vec::new(),
         ports,
         internal: Reach::Cluster,
@@ -506,4 +507,22 @@ fn a_guarded_node_leads_the_internet_only_to_public_services() {
     let way = |number| format!("fib daddr type local meta l4proto tcp th dport {number} goto ext-default/web/tcp-25");
     assert_eq!(table.rules("internet"), [way(30_025), way(25)]);
     assert!(table.rules("internet-in")[0].starts_with("tcp dport 8001 "));
+}
+
+#[test]
+fn a_confined_address_leads_only_the_pods_of_its_namespace_and_never_to_anothers_service() {
+    let confined = |name: &str, endpoints| Service {
+        name: Name::new(name).unwrap(),
+        fixed_address: Some("172.22.1.254".parse().unwrap()),
+        is_address_confined: true,
+        ..service(vec![port(Protocol::Tcp, 0, endpoints)])
+    };
+    let table = table_of(vec![confined("other/web", both()), confined("default/web", both())]);
+    assert_eq!(table.leads("whole", "172.22.1.254 . tcp"), None);
+    assert_eq!(table.rules("dispatch")[0], "jump confined");
+    let rule =
+        "ip daddr 172.22.1.254 ip saddr { 10.64.1.2, 10.64.1.3 } meta l4proto tcp jump fixed-default/web/tcp-any";
+    assert_eq!(table.rules("confined"), [rule]);
+    let without_pods = table_of(vec![confined("default/web", Vec::new())]);
+    assert_eq!(without_pods.rules("fixed-default/web/tcp-any"), ["fib daddr type != local dnat to 10.95.0.10"]);
 }

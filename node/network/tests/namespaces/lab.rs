@@ -190,6 +190,13 @@ impl Lan {
         host.ip("link set eth0 up");
         host
     }
+
+    /// Gives a host another interface on the LAN, without an address.
+    pub(crate) fn plug(&self, host: &Netns, interface: &str) {
+        self.0.ip(&format!("link add to-{interface} type veth peer name {interface} netns {}", host.name));
+        self.0.ip(&format!("link set to-{interface} master br0 up"));
+        host.ip(&format!("link set {interface} up"));
+    }
 }
 
 /// A host with the pod network. Its subnet is 10.64.N.0/24, its pods have the addresses from .2 on.
@@ -323,6 +330,7 @@ pub(crate) fn service(name: &str, at: &str, endpoints: &[(&str, bool)]) -> Servi
         name: Name::new(name).unwrap(),
         address: Some(address(at)),
         fixed_address: None,
+        is_address_confined: false,
         external_addresses: Vec::new(),
         ports: vec![ServicePort { protocol: Protocol::Tcp, port: 80, node_port: None, on_nodes: false, endpoints }],
         internal: Reach::Cluster,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use skein_model::network::address::API_SERVICE;
 use skein_model::network::names::Zone;
-use skein_model::network::plan::{Backend, Plan};
+use skein_model::network::plan::{Backend, Plan, Pod};
 use skein_network::names::Names;
 use skein_network::process::{self, Api};
 use skein_network::tunnel::Mesh;
@@ -45,12 +45,14 @@ pub(super) fn names(plan: &Plan, zone: Arc<Zone>, upstream: Vec<SocketAddr>) -> 
     let who_appends = plan.pods.iter().filter(|pod| !pod.search.is_empty());
     let with_own = plan.pods.iter().filter(|pod| !pod.upstreams.is_empty());
     // A host without a default route cannot send to a Service's fixed address, but always to its own.
-    let with_port = |server: &IpAddr| {
-        let service = plan.services.iter().find(|service| service.fixed_address.map(IpAddr::V4) == Some(*server));
+    let with_port = |pod: &Pod, server: &IpAddr| {
+        let service = if let IpAddr::V4(address) = server { plan.service_at(pod, *address) } else { None };
         SocketAddr::new(service.and_then(|service| service.address).map_or(*server, IpAddr::V4), 53)
     };
     Names {
-        upstream_of: with_own.map(|pod| (pod.address, pod.upstreams.iter().map(with_port).collect())).collect(),
+        upstream_of: with_own
+            .map(|pod| (pod.address, pod.upstreams.iter().map(|server| with_port(pod, server)).collect()))
+            .collect(),
         zone,
         cluster: plan.node.cluster,
         port: plan.node.names_port,
@@ -107,6 +109,7 @@ mod tests {
             name: Name::new("default/kubernetes").unwrap(),
             address: Some(Ipv4Addr::new(10, 191, 0, 1)),
             fixed_address: None,
+            is_address_confined: false,
             external_addresses: Vec::new(),
             ports: vec![ServicePort {
                 protocol: Protocol::Tcp,

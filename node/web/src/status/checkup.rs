@@ -32,6 +32,8 @@ pub struct Checkup {
     pub is_guarded: bool,
     /// Whether it offers the internet all that it offers a LAN, only because it did so before its upgrade.
     pub is_exposed: bool,
+    /// The Ingresses whose private names it has served to the internet lately, though nobody chose that. As `NAMESPACE/NAME`.
+    pub visited_ingresses: Vec<String>,
     /// The ports that its own programs have, as `tcp/80`.
     pub host_ports: BTreeSet<String>,
     /// What it knows of the addresses that move between machines.

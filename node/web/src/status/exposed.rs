@@ -1,13 +1,32 @@
-//! What a machine still offers the internet because it did so before its upgrade.
+//! What a machine offers the internet though nobody chose that: it did so before its upgrade, or does not know that it is reached.
 
 use skein_values::json::elements;
 
 use super::words::{list, text};
-use super::{Facts, Level, Trouble};
+use super::{About, Checkup, Facts, Level, Trouble};
 
 pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
     let exposed = facts.checkups.iter().filter(|(_, checkup)| checkup.is_exposed);
-    exposed.map(|(machine, _)| trouble(facts, machine)).collect()
+    let visited = facts.checkups.iter().filter_map(|(machine, checkup)| visited(facts, machine, checkup));
+    exposed.map(|(machine, _)| trouble(facts, machine)).chain(visited).collect()
+}
+
+/// `None` also if the reader may see none of those Ingresses.
+fn visited(facts: &Facts, machine: &str, checkup: &Checkup) -> Option<Trouble> {
+    let is_visited =
+        |about: &&About| checkup.visited_ingresses.contains(&format!("{}/{}", about.namespace, about.name));
+    let titles: Vec<String> =
+        facts.of_kind("Ingress").map(|(about, _)| about).filter(is_visited).map(About::title).collect();
+    let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
+    (!titles.is_empty()).then(|| Trouble {
+        id: format!("visited {machine}"),
+        level: Level::Warning,
+        title: format!("Visitors from the internet reach private names at {machine}."),
+        detail: format!("It has served them {}.", list(&titles)),
+        advice: "Annotate the Ingresses and Services that are meant for them with skein.dev/public=true, then guard the machine. If they are your own network's, the label's value open keeps all as it is.".to_owned(),
+        command: format!("kubectl label node {machine} skein.dev/internet=guarded"),
+        ..Trouble::default()
+    })
 }
 
 fn trouble(facts: &Facts, machine: &str) -> Trouble {

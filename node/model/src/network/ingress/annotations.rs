@@ -82,7 +82,7 @@ pub(super) struct Annotations {
     /// Whether its paths are regular expressions.
     pub(super) uses_regex: bool,
     pub(super) rewrite_target: Option<String>,
-    /// Whether guarded nodes offer it to the internet; `None`: its hosts' names decide.
+    /// Whether all nodes offer it to the internet, or none; `None`: its hosts' names decide.
     pub(super) is_public: Option<bool>,
     /// Whether its routes answer 503, because serving them would do harm.
     pub(super) is_withheld: bool,

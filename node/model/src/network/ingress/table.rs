@@ -1,13 +1,14 @@
 //! Finds the route for a host and a path, by Kubernetes' rules: the most specific host, then the longest path, then `Exact`
 //! before `Prefix`. A regular expression counts with the length of its text, and after a prefix of that length.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use super::options::Options;
 use super::pattern::{Pattern, Rewrite};
 use crate::network::endpoints::NameIn;
+use crate::network::public::Audience;
 
 /// One port of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,8 +36,10 @@ pub struct Route {
     pub options: Arc<Options>,
     /// How the path changes.
     pub rewrite: Option<Arc<Rewrite>>,
-    /// Whether a guarded node offers it to the internet.
-    pub is_public: bool,
+    /// Whether it is for the internet.
+    pub audience: Audience,
+    /// Whether a namespace's user has asked for its host.
+    pub(super) is_confined: bool,
 }
 
 /// The paths that a route is for.
@@ -60,6 +63,8 @@ struct Site {
     /// The longest first.
     patterns: Vec<(Pattern, Route)>,
     default: Option<Route>,
+    /// Those that have routes here.
+    namespaces: BTreeSet<Arc<str>>,
 }
 
 /// The routes of all Ingresses.
@@ -78,13 +83,15 @@ impl Table {
         let wildcard = || sites.get(&host[host.find('.').filter(|dot| *dot > 0)?..]);
         let any = sites.get("");
         let site = own.or_else(wildcard).or(any)?;
-        site.find(path).or_else(|| any?.default.as_ref())
+        let may_take = |route: &&Route| !route.is_confined || site.namespaces.iter().eq([&route.ingress.0]);
+        site.find(path).or_else(|| any?.default.as_ref().filter(may_take))
     }
 
     /// Adds a route, unless its place is taken. Returns the Ingress that has the place then.
     pub(super) fn insert(&mut self, host: &str, place: Place<'_>, is_tls: bool, route: Route) -> NameIn {
         let sites = &mut self.sites[usize::from(is_tls)];
         let site = sites.entry(host.strip_prefix('*').unwrap_or(host).to_owned()).or_default();
+        site.namespaces.insert(route.ingress.0.clone());
         let holder: &Route = match place {
             Place::Exact(path) => site.exact.entry(path.to_owned()).or_insert(route),
             Place::Prefix(path) => {

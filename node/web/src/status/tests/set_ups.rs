@@ -173,6 +173,10 @@ const BROKEN: &[SetUp] = &[
     }),
     ("Two sites have one relay", |facts| facts.sites.sole_relay = Some("h1".into())),
     ("A public machine was upgraded", |facts| checkup(facts, "h2").is_exposed = true),
+    ("A router forwards port 80", |facts| {
+        let ingress = facts.of_kind("Ingress").map(|(about, _)| format!("{}/{}", about.namespace, about.name));
+        checkup(facts, "h1").visited_ingresses = ingress.collect();
+    }),
     ("Docker is stopped", |facts| {
         condition(facts, ["Ready", "False", "ContainerRuntimeNotReady", "the engine does not answer"]);
     }),

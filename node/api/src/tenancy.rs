@@ -1,0 +1,82 @@
+//! Keeps a user of one namespace from taking what is another's. The rules are in [`skein_model::network::tenancy`].
+
+use serde_json::Value;
+use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SERVICES};
+use skein_kube::status::Status;
+use skein_model::network::tenancy::{self, Write};
+use skein_model::release::FOURTH_RELEASE;
+use skein_values::image::OWN_TAGS;
+
+use super::backend::Rendered;
+use super::exposure::{is_ours, name_of};
+use super::routes::Target;
+use super::shell::{Call, Shell, now_ms};
+use super::{access, services};
+
+/// Notes in a Service or an Ingress what is confined to its namespace, and then admits it as [`services::admit`] does.
+///
+/// # Errors
+/// 403 if the caller may not have something that the write adds.
+pub(super) async fn admit(
+    shell: &Shell,
+    call: &Call,
+    target: &Target,
+    current: Option<&Rendered>,
+    new: &mut Value,
+) -> Result<Vec<String>, Status> {
+    let before = current.map(|current| &*current.value);
+    check_tags(call, target, before, new)?;
+    let is_concerned = [&SERVICES, &INGRESSES].contains(&target.resource);
+    let mut warnings = if is_concerned { confine(shell, call, target, before, new).await? } else { Vec::new() };
+    warnings.extend(services::admit(shell, target, current, new).await?);
+    Ok(warnings)
+}
+
+/// A tag that is written by hand could lead to any image of the cluster. The registry and an undo write as the administrator.
+fn check_tags(call: &Call, target: &Target, before: Option<&Value>, new: &Value) -> Result<(), Status> {
+    if *target.resource != CONFIG_MAPS || target.name() != OWN_TAGS || call.caller.user.is_master() {
+        return Ok(());
+    }
+    let mut tags = new["data"].as_object().into_iter().flatten();
+    if tags.all(|(key, tag)| before.is_some_and(|old| old["data"][key] == *tag)) {
+        return Ok(());
+    }
+    Err(Status::forbidden(&CONFIG_MAPS, OWN_TAGS, "it has the tags of this namespace's images; use skein image push"))
+}
+
+async fn confine(
+    shell: &Shell,
+    call: &Call,
+    target: &Target,
+    before: Option<&Value>,
+    new: &mut Value,
+) -> Result<Vec<String>, Status> {
+    let (is_ingress, user) = (*target.resource == INGRESSES, &call.caller.user);
+    let classes = if is_ingress { shell.backend.list(INGRESS_CLASSES.kind(), None).await? } else { Vec::new() };
+    let is_served = |object: &Value| !is_ingress || is_ours(object, &classes);
+    let needs_others = is_served(new) && tenancy::may_concern_others(is_ingress, new);
+    let all = if needs_others { shell.backend.list(target.resource.kind(), None).await? } else { Vec::new() };
+    let (known, is_early) = (shell.known.now(&*shell.backend).await?, shell.backend.release().await? < FOURTH_RELEASE);
+    let name = (target.object.namespace.clone(), target.object.name.clone());
+    let named = all.iter().map(|other| (name_of(&other.value), &*other.value));
+    let others: Vec<_> = named.filter(|(other, object)| *other != name && is_served(object)).collect();
+    // A controller that only changes objects in all namespaces is trusted as far as one that makes them.
+    let verb = if before.is_some() { ["patch", "update"] } else { ["create"; 2] };
+    let may = |verb, namespace: &str| {
+        known.policy.allows(user, &access::on(target.resource, verb, namespace, "", None)).is_some()
+    };
+    let write = Write {
+        name,
+        is_ingress,
+        before,
+        is_served: is_served(new),
+        was_served: before.is_some_and(is_served),
+        user: &user.name,
+        may_write_in: &|namespace| verb.into_iter().any(|verb| may(verb, namespace)),
+        others: &others,
+        is_early,
+        now_ms: now_ms(),
+    };
+    tenancy::admit(&write, new)
+        .map_err(|refusal| Status::forbidden(target.resource, target.name(), &refusal.to_string()))
+}

@@ -1,0 +1,248 @@
+//! Judges a write of a Service or an Ingress, and brings its note up to date.
+//!
+//! A user keeps all that an object has. Of what is new, what cannot be confined is refused: `externalIPs`, another namespace's address
+//! on the LAN, and a Service of another namespace as the gate of an Ingress.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use serde_json::{Value, json};
+use skein_values::dns::CONFINED_ANNOTATION;
+
+use super::{Asset, Confinement, Holding, Losses, Request, holdings_of_ingress, holdings_of_service};
+use crate::network::endpoints::NameIn;
+use crate::network::ingress::gate_of;
+use crate::network::service::ServiceSpec;
+
+/// The value of the annotation by which an administrator shares all that an object has.
+const LIFTED: &str = "false";
+
+/// A write of a Service, or of an Ingress.
+pub struct Write<'a> {
+    /// The object.
+    pub name: NameIn,
+    /// Whether it is an Ingress.
+    pub is_ingress: bool,
+    /// Its previous version.
+    pub before: Option<&'a Value>,
+    /// Whether it is in force. An Ingress of another controller is not, and gets its note only in case that changes by a merge.
+    pub is_served: bool,
+    /// Whether its previous version was.
+    pub was_served: bool,
+    /// Who writes.
+    pub user: &'a str,
+    /// Whether that user may write this kind in a namespace. The empty name stands for all, and so for an administrator.
+    pub may_write_in: &'a dyn Fn(&str) -> bool,
+    /// The other objects of its kind that are in force. They are needed only if it [may concern them](may_concern_others).
+    pub others: &'a [(NameIn, &'a Value)],
+    /// Whether some node would take a confined address for a shared one.
+    pub is_early: bool,
+    /// In milliseconds since the Unix epoch.
+    pub now_ms: u64,
+}
+
+/// Why a user may not make a write. It names nothing of another namespace.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// Another namespace has a host.
+    #[error(
+        "another namespace has the host {0}, or a wildcard that overlaps it; choose another host, or ask an administrator to write this Ingress"
+    )]
+    Host(String),
+    /// Another namespace has rules without a host.
+    #[error("another namespace has the rules without a host; name a host in each rule")]
+    NoHost,
+    /// It adds one of `externalIPs`.
+    #[error(
+        "spec.externalIPs would take {0} from every pod and machine, which only an administrator may do; use type: LoadBalancer"
+    )]
+    ExternalAddress(Ipv4Addr),
+    /// It asks for an address on the LAN.
+    #[error("another namespace has the address {0}; choose another, or none to be given one")]
+    LanAddress(Ipv4Addr),
+    /// Its `auth-url` leads to another namespace.
+    #[error(
+        "auth-url leads to another namespace, and no Ingress has that Service as its gate yet; ask an administrator to write this Ingress"
+    )]
+    Gate,
+    /// It asks for a fixed address in a cluster that is being upgraded.
+    #[error(
+        "until all nodes are upgraded the fixed address {0} would count for every namespace; ask an administrator to write this Service"
+    )]
+    TooEarly(Ipv4Addr),
+}
+
+/// The addresses on the LAN that a Service has or asks for.
+fn lan_addresses(spec: &ServiceSpec) -> BTreeSet<Ipv4Addr> {
+    spec.wished_address.into_iter().chain(spec.lan_address).collect()
+}
+
+/// Whether a write may concern other objects. Most do not, and for those none need be listed.
+#[must_use]
+pub fn may_concern_others(is_ingress: bool, new: &Value) -> bool {
+    let spec = ServiceSpec::of(new);
+    is_ingress || !spec.networks.is_empty() || spec.fixed_address.is_some() || !lan_addresses(&spec).is_empty()
+}
+
+/// Notes in `new` what is confined, and returns warnings.
+///
+/// # Errors
+/// When the user may not have something that it adds. Then `new` must not be stored.
+pub fn admit(write: &Write<'_>, new: &mut Value) -> Result<Vec<String>, Refusal> {
+    let is_administrator = (write.may_write_in)("");
+    // What another controller has served is asked for anew.
+    let served = write.before.filter(|_| write.was_served || !write.is_served);
+    let had: BTreeSet<Asset> =
+        served.iter().flat_map(|old| write.holdings(&write.name, old)).map(|it| it.asset).collect();
+    let others: Vec<Holding> = write.others.iter().flat_map(|(name, other)| write.holdings(name, other)).collect();
+    let note_of = |object: &Value| object["metadata"]["annotations"][CONFINED_ANNOTATION].as_str().map(str::to_owned);
+    // An administrator's counts, so that a restore brings it back.
+    let given = note_of(new).filter(|_| is_administrator);
+    set_note(new, given.or_else(|| note_of(write.before?)).filter(|note| note != LIFTED));
+    let (added, kept): (Vec<Holding>, Vec<Holding>) =
+        write.holdings(&write.name, new).into_iter().partition(|holding| !had.contains(&holding.asset));
+    if !is_administrator && write.is_served {
+        write.check_unconfinable(served, new)?;
+    }
+    if let Some(confinement) = write.next_note(Confinement::of(new).is_some(), &added, &kept, &others) {
+        set_note(new, Some(json!(confinement).to_string()));
+    }
+    write.outcome(&write.holdings(&write.name, new), &had, others)
+}
+
+fn set_note(object: &mut Value, note: Option<String>) {
+    if let Some(note) = note {
+        object["metadata"]["annotations"][CONFINED_ANNOTATION] = note.into();
+    } else if let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+        annotations.remove(CONFINED_ANNOTATION);
+    }
+}
+
+impl Write<'_> {
+    fn holdings(&self, name: &NameIn, object: &Value) -> Vec<Holding> {
+        if self.is_ingress {
+            holdings_of_ingress(name, object)
+        } else {
+            holdings_of_service(name, &ServiceSpec::of(object))
+        }
+    }
+
+    fn check_unconfinable(&self, before: Option<&Value>, new: &Value) -> Result<(), Refusal> {
+        let is_foreign = |namespace: &str| !(self.may_write_in)(namespace) && *namespace != *self.name.0;
+        if self.is_ingress {
+            let Some(gate) = gate_of(&self.name, new).filter(|gate| is_foreign(&gate.0)) else { return Ok(()) };
+            // One that is a gate already expects requests from anybody.
+            let mut users =
+                self.others.iter().map(|(name, other)| (name, *other)).chain(before.map(|old| (&self.name, old)));
+            return if users.any(|(name, user)| gate_of(name, user).as_ref() == Some(&gate)) {
+                Ok(())
+            } else {
+                Err(Refusal::Gate)
+            };
+        }
+        let (old, spec) = (before.map_or_else(ServiceSpec::default, ServiceSpec::of), ServiceSpec::of(new));
+        if let Some(address) = spec.external_addresses.iter().find(|it| !old.external_addresses.contains(it)) {
+            return Err(Refusal::ExternalAddress(*address));
+        }
+        let foreign = self.others.iter().filter(|(name, _)| is_foreign(&name.0));
+        let taken: BTreeSet<Ipv4Addr> = foreign.filter_map(|(_, other)| ServiceSpec::of(other).lan_address).collect();
+        let added = &lan_addresses(&spec) - &lan_addresses(&old);
+        added.intersection(&taken).next().map_or(Ok(()), |address| Err(Refusal::LanAddress(*address)))
+    }
+
+    /// `None`: the note stays as it is.
+    fn next_note(
+        &self,
+        has_note: bool,
+        added: &[Holding],
+        kept: &[Holding],
+        others: &[Holding],
+    ) -> Option<Confinement> {
+        let is_administrator = (self.may_write_in)("");
+        if added.is_empty() || (is_administrator && (!has_note || self.before.is_none())) {
+            return None;
+        }
+        let kept = kept.iter().map(|holding| (holding, holding.request.clone()));
+        let request = |holding| if is_administrator { None } else { self.request_for(holding, others) };
+        let mut next = Confinement::default();
+        for (holding, request) in kept.chain(added.iter().map(|holding| (holding, request(holding)))) {
+            match request {
+                Some(request) => drop(next.requests.insert(holding.asset.to_string(), request)),
+                None => drop(next.shared.insert(holding.asset.to_string())),
+            }
+        }
+        Some(next)
+    }
+
+    /// How a user gets an asset that the object did not have; `None`: shared.
+    fn request_for(&self, holding: &Holding, others: &[Holding]) -> Option<Request> {
+        let fresh = Request { user: self.user.to_owned(), at_ms: self.now_ms };
+        if !matches!(holding.asset, Asset::Host(_) | Asset::Network(_)) {
+            return Some(fresh);
+        }
+        // The namespace has it already, and keeps its turn. A certificate alone gives no right to rules.
+        let is_sibling = |other: &&Holding| {
+            other.object.0 == self.name.0
+                && other.asset == holding.asset
+                && (other.request.is_some() || !other.is_only_certified)
+        };
+        if let Some(sibling) =
+            others.iter().filter(is_sibling).min_by_key(|other| (other.request.is_some(), other.since_ms))
+        {
+            return sibling.request.clone();
+        }
+        let asked = Holding { request: Some(fresh.clone()), ..holding.clone() };
+        let rivals: Vec<&Holding> = others.iter().filter(|other| other.rivals(&asked)).collect();
+        if !rivals.is_empty() && rivals.iter().all(|rival| (self.may_write_in)(&rival.object.0)) {
+            return None;
+        }
+        // A clock that is behind must not make it the older.
+        let after_ms = rivals.iter().map(|rival| rival.since_ms.saturating_add(1)).max().unwrap_or(0);
+        Some(Request { at_ms: fresh.at_ms.max(after_ms), ..fresh })
+    }
+
+    /// What comes of the object's holdings among all others.
+    fn outcome(&self, own: &[Holding], had: &BTreeSet<Asset>, others: Vec<Holding>) -> Result<Vec<String>, Refusal> {
+        let mut warnings = BTreeSet::new();
+        for holding in own.iter().filter(|holding| !had.contains(&holding.asset)) {
+            if let (Asset::Address(address), Some(_), true) = (&holding.asset, &holding.request, self.is_early) {
+                return Err(Refusal::TooEarly(*address));
+            }
+            warnings.extend(others.iter().filter_map(|other| self.warning(holding, other)));
+        }
+        let losses = Losses::of(others.into_iter().chain(own.iter().cloned()).collect());
+        for asset in losses.of_object(&self.name) {
+            match asset {
+                Asset::Host(host) if !had.contains(asset) && !(self.may_write_in)("") => {
+                    return Err(if host.is_empty() { Refusal::NoHost } else { Refusal::Host(host.clone()) });
+                }
+                _ => drop(warnings.insert(asset.loss())),
+            }
+        }
+        Ok(warnings.into_iter().collect())
+    }
+
+    /// What the author of a new holding should know of another object's.
+    fn warning(&self, own: &Holding, other: &Holding) -> Option<String> {
+        let (namespace, name) = &other.object;
+        let meets_confined = own.request.is_none() && other.request.is_some() && own.rivals(other);
+        match &own.asset {
+            Asset::Address(address) if own.asset == other.asset => {
+                let is_felt = *namespace == self.name.0 || (own.request.is_none() && other.request.is_none());
+                is_felt.then(|| {
+                    format!(
+                        "Service {namespace}/{name} has the fixed address {address} too, and only one gets its traffic"
+                    )
+                })
+            }
+            Asset::Host(_) if meets_confined && (self.may_write_in)(namespace) => Some(format!(
+                "Ingress {namespace}/{name} of a namespace's user has the {} too; it keeps its paths there only if it asked before this Ingress was created",
+                other.asset
+            )),
+            Asset::Network(network) if meets_confined && (self.may_write_in)(namespace) => Some(format!(
+                "Service {namespace}/{name} of a namespace's user loses its names in the shared network {network}"
+            )),
+            _ => None,
+        }
+    }
+}
