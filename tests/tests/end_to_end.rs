@@ -41,6 +41,7 @@ mod lost_disk;
 mod manifests;
 mod manual;
 mod merge_conflict;
+mod namespaces;
 mod network;
 mod notify;
 mod operators;

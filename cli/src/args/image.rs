@@ -4,6 +4,14 @@ use std::path::PathBuf;
 
 use super::look::{ListFlags, Output, Source};
 
+/// Whose images are meant.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Whose {
+    /// The images of this namespace [default: those that all share, or the kubeconfig's namespace if you have no right to those]
+    #[arg(short, long)]
+    pub(crate) namespace: Option<String>,
+}
+
 /// The verbs of `image`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ImageVerb {
@@ -15,12 +23,16 @@ pub(crate) enum ImageVerb {
         #[arg(long, value_name = "FILE")]
         archive: Option<PathBuf>,
         #[command(flatten)]
+        whose: Whose,
+        #[command(flatten)]
         source: Source,
     },
     /// Have a node get an image now, from its peers or a registry
     Pull {
         /// The image
         name: String,
+        #[command(flatten)]
+        whose: Whose,
         #[command(flatten)]
         source: Source,
     },
@@ -29,6 +41,8 @@ pub(crate) enum ImageVerb {
     Ls {
         #[command(flatten)]
         output: Output,
+        #[command(flatten)]
+        whose: Whose,
         #[command(flatten)]
         source: Source,
     },
@@ -39,6 +53,8 @@ pub(crate) enum ImageVerb {
     Rm {
         /// The image
         name: String,
+        #[command(flatten)]
+        whose: Whose,
         #[command(flatten)]
         source: Source,
     },

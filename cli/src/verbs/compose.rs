@@ -11,6 +11,7 @@ mod migrate;
 mod programs;
 mod session;
 mod steps;
+mod stock;
 mod up;
 
 use std::collections::BTreeSet;

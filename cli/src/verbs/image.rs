@@ -10,13 +10,16 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use hyper::body::{Bytes, Frame};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_api::registry::LOGIN_PATH;
-use skein_images::{Credentials, Row, VERBS_PATH, size};
+use skein_images::{Credentials, Row, Standing, VERBS_PATH, size};
+use skein_values::image::short_name;
+use skein_values::url::encode;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-use crate::args::image::ImageVerb;
+use crate::args::image::{ImageVerb, Whose};
 use crate::client::{Client, ClientError, Upload};
 use crate::failure::Failure;
 use crate::progress;
@@ -27,47 +30,100 @@ use crate::table::Table;
 const PUSH_LIMIT: Duration = Duration::from_secs(24 * 3600);
 const PART_BYTES: usize = 256 << 10;
 
+/// What a node says of images.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Overview {
+    pub(crate) images: Vec<Row>,
+    /// The registry's port on loopback.
+    endpoint: Option<u16>,
+    #[serde(flatten)]
+    pub(crate) standing: Standing,
+}
+
 /// Runs a verb of `image`.
 ///
 /// # Errors
 /// When the name is invalid, or Docker or the daemon refuses.
 pub(crate) async fn run(client: Client, verb: ImageVerb) -> Result<(), Failure> {
     let lines = match verb {
-        ImageVerb::Push { name, archive, .. } => vec![Box::pin(push(&client, &name, archive)).await?],
-        ImageVerb::Pull { name, .. } => vec![pull(&client, &name).await?],
-        ImageVerb::Ls { output, .. } => {
-            let rows = serde_json::from_value::<Vec<Row>>(overview(&client).await?["images"].take());
-            let rows = rows.map_err(ClientError::OtherVersion)?;
+        ImageVerb::Push { name, archive, whose, .. } => {
+            path_of(&name, None)?;
+            let namespace = namespace_to_write(&client, &whose).await?;
+            let digest = Box::pin(push(&client, &name, namespace.as_deref(), archive)).await?;
+            vec![format!("{} has {name} as {digest}.", holder(namespace.as_deref()))]
+        }
+        ImageVerb::Pull { name, whose, .. } => {
+            fetch(&client, &client.namespace(whose.namespace.as_deref()), &name, "Always").await?;
+            vec![format!("This node has {name}.")]
+        }
+        ImageVerb::Ls { output, whose, .. } => {
+            let rows = list(&client, &whose).await?;
             if output.is_json() {
                 return print_items(&rows);
             }
             table(&rows)
         }
         ImageVerb::Outdated(flags) => return outdated::run(&client, &flags).await,
-        ImageVerb::Rm { name, .. } => {
-            client.delete(&path_of(&name)?).await?;
-            vec![format!("The cluster no longer has the tag {name}. Pods that run it go on.")]
+        ImageVerb::Rm { name, whose, .. } => {
+            path_of(&name, None)?;
+            let namespace = namespace_to_write(&client, &whose).await?;
+            client.delete(&path_of(&name, namespace.as_deref())?).await?;
+            vec![format!("{} no longer has the tag {name}. Pods that run it go on.", holder(namespace.as_deref()))]
         }
         ImageVerb::Login(_) => vec![Box::pin(login(&client)).await?],
     };
     Screen::stdout().print_lines(lines.iter().map(|line| printable(line)))
 }
 
+/// Who has an image, at the start of a sentence.
+pub(super) fn holder(namespace: Option<&str>) -> String {
+    namespace.map_or_else(|| "The cluster".to_owned(), |namespace| format!("The namespace {namespace}"))
+}
+
+/// The namespace whose image is pushed or removed; `None`: a shared one. Asking first also spares an upload a refusal in its middle,
+/// which would look like a broken connection.
+async fn namespace_to_write(client: &Client, whose: &Whose) -> Result<Option<String>, Failure> {
+    let namespace = client.namespace(whose.namespace.as_deref());
+    let Standing { has_own_images, may_share, .. } = overview(client, &namespace, None).await?.standing;
+    if whose.namespace.is_some() && !has_own_images {
+        return Err(Failure::new("a namespace can have images once all nodes are upgraded")
+            .next("skein peers shows their versions"));
+    }
+    Ok((whose.namespace.is_some() || (has_own_images && !may_share)).then_some(namespace))
+}
+
+async fn list(client: &Client, whose: &Whose) -> Result<Vec<Row>, Failure> {
+    if whose.namespace.is_none() {
+        match client.get(VERBS_PATH).await {
+            Err(ClientError::Refused { code: 403, .. }) => {}
+            answer => return Ok(read_overview(answer)?.images),
+        }
+    }
+    Ok(overview(client, &client.namespace(whose.namespace.as_deref()), None).await?.images)
+}
+
 /// Only what can be a name reaches a path or Docker's command line.
-pub(super) fn path_of(name: &str) -> Result<String, Failure> {
+pub(super) fn path_of(name: &str, namespace: Option<&str>) -> Result<String, Failure> {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte));
     if !is_plain || !name.starts_with(|first: char| first.is_ascii_alphanumeric()) {
         return Err(Failure::usage(format!("\"{}\" is no image's name", printable(name))).next("write it as web:1"));
     }
-    Ok(format!("{VERBS_PATH}/{name}"))
+    let query = namespace.map_or_else(String::new, |namespace| format!("?namespace={}", encode(namespace)));
+    Ok(format!("{VERBS_PATH}/{name}{query}"))
 }
 
-pub(crate) async fn overview(client: &Client) -> Result<Value, Failure> {
-    match client.get(VERBS_PATH).await {
+/// The images that the pods of a namespace may run. A user without the right to list the shared ones gets those named `image`.
+pub(crate) async fn overview(client: &Client, namespace: &str, image: Option<&str>) -> Result<Overview, Failure> {
+    let image = image.map_or_else(String::new, |image| format!("&image={}", encode(image)));
+    read_overview(client.get(&format!("{VERBS_PATH}?namespace={}{image}", encode(namespace))).await)
+}
+
+fn read_overview(answer: Result<Value, ClientError>) -> Result<Overview, Failure> {
+    match answer {
         Err(ClientError::Refused { code: 404, .. }) => {
             Err(Failure::new("that node's skein shares no images").next("upgrade it, and restart its daemon"))
         }
-        answer => Ok(answer?),
+        answer => Ok(serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?),
     }
 }
 
@@ -88,10 +144,14 @@ fn upload_of(reader: impl AsyncRead + Send + Unpin + 'static) -> Upload {
     parts.boxed()
 }
 
-pub(super) async fn push(client: &Client, name: &str, archive: Option<PathBuf>) -> Result<String, Failure> {
-    let (path, patient) = (path_of(name)?, client.within(PUSH_LIMIT));
-    // A refusal in the middle of an upload would look like a broken connection.
-    overview(client).await?;
+/// Returns the image's digest.
+pub(super) async fn push(
+    client: &Client,
+    name: &str,
+    namespace: Option<&str>,
+    archive: Option<PathBuf>,
+) -> Result<String, Failure> {
+    let (path, patient) = (path_of(name, namespace)?, client.within(PUSH_LIMIT));
     let answer = match archive {
         Some(file) => {
             let (reader, reading) = archive::open(&file)?;
@@ -125,16 +185,12 @@ pub(super) async fn push(client: &Client, name: &str, archive: Option<PathBuf>) 
         // Without stderr there is nobody to tell.
         let _ = writeln!(io::stderr(), "warning: {}", printable(warning));
     }
-    Ok(format!("The cluster has {name} as {}.", answer["digest"].as_str().unwrap_or("?")))
+    Ok(answer["digest"].as_str().unwrap_or("?").to_owned())
 }
 
-pub(super) async fn pull(client: &Client, name: &str) -> Result<String, Failure> {
-    fetch(client, name, "Always").await.map(|_| format!("This node has {name}."))
-}
-
-/// Has the node get an image as for a pod of a pull policy. Returns what the node says of it.
-pub(super) async fn fetch(client: &Client, name: &str, policy: &str) -> Result<Value, Failure> {
-    let path = format!("{}?policy={policy}", path_of(name)?);
+/// Has the node get an image as for a pod of a namespace and a pull policy. Returns what the node says of it.
+pub(super) async fn fetch(client: &Client, namespace: &str, name: &str, policy: &str) -> Result<Value, Failure> {
+    let path = format!("{}&policy={policy}", path_of(name, Some(namespace))?);
     let own = Credentials::of_invoker(name).await;
     let mut lines = client.post_for_lines(&path, &json!({"logins": own.logins})).await?;
     let spinner = progress::spinner();
@@ -152,20 +208,23 @@ pub(super) async fn fetch(client: &Client, name: &str, policy: &str) -> Result<V
 }
 
 fn table(rows: &[Row]) -> Vec<String> {
-    let mut table = Table::new(&["NAME", "ORIGIN", "ID", "ARCHITECTURES", "SIZE", "MACHINES"]);
+    let columns = ["NAMESPACE", "NAME", "ORIGIN", "ID", "ARCHITECTURES", "SIZE", "MACHINES"];
+    let first = usize::from(rows.iter().all(|row| row.namespace.is_none()));
+    let mut table = Table::new(&columns[first..]);
     for row in rows {
         let [architectures, machines] = [&row.architectures, &row.machines].map(|all| match all.is_empty() {
             true => "-".to_owned(),
             false => all.iter().map(String::as_str).collect::<Vec<_>>().join(","),
         });
         let (id, bytes) = (row.id.short().to_owned(), row.bytes.map_or_else(|| "-".to_owned(), size));
-        table.rows.push(vec![row.name.clone(), row.origin.clone(), id, architectures, bytes, machines]);
+        let (namespace, name) = (row.namespace.as_deref().unwrap_or("-").to_owned(), short_name(&row.name).to_owned());
+        table.rows.push([namespace, name, row.origin.clone(), id, architectures, bytes, machines][first..].to_vec());
     }
     table.lines()
 }
 
 async fn login(client: &Client) -> Result<String, Failure> {
-    let port = overview(client).await?["endpoint"].as_u64();
+    let port = read_overview(client.get(VERBS_PATH).await)?.endpoint;
     let port = port.ok_or_else(|| Failure::new("this node's registry has no port").next("its log says why"))?;
     let signed_in = client.post(LOGIN_PATH, &json!({})).await?;
     let token = signed_in["token"].as_str().ok_or_else(|| Failure::new("the daemon gives no token"))?;
@@ -195,9 +254,9 @@ mod tests {
 
     #[test]
     fn only_a_name_reaches_a_path() {
-        assert!(path_of("registry.lan:5000/team/web:1").is_ok());
+        assert!(path_of("registry.lan:5000/team/web:1", None).is_ok());
         for name in ["", "--output=x", "web?x=1", "a b", "../web"] {
-            assert!(path_of(name).is_err(), "{name}");
+            assert!(path_of(name, None).is_err(), "{name}");
         }
     }
 }

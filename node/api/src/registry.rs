@@ -13,7 +13,9 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::json;
+use skein_images::{Right, Rights};
 use skein_kube::authorize::{User, account_of};
+use skein_kube::resource::{DEPLOYMENTS, PODS};
 use skein_kube::status::Status;
 use skein_pki::token::{API_AUDIENCE, Claims};
 
@@ -53,17 +55,36 @@ pub(crate) fn challenge(answer: &mut Answer) {
     answer.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(skein_images::CHALLENGE));
 }
 
-/// One right covers all images, since layers are shared between repositories: `get` or `put` on the URL `/v2/`.
+/// One right covers all shared images, since layers are shared between repositories: `get` or `put` on the URL `/v2/`.
 async fn permit(shell: &Shell, user: &User, writes: bool) -> Result<(), Status> {
     let method = if writes { Method::PUT } else { Method::GET };
     access::permit(shell, user, &access::path_action(&method, "/v2/")).await
 }
 
-/// The user of a token, if that may read images, or write them.
-pub async fn admits(shell: &Shell, token: &str, writes: bool) -> Option<String> {
+/// A namespace's images are for those who decide what its pods run.
+async fn rights(shell: &Shell, user: &User) -> Result<Rights, Status> {
+    let (known, user) = (shell.known.now(&*shell.backend).await?, user.clone());
+    Ok(Rights::of(move |right| {
+        let may =
+            |verb, resource, namespace| known.policy.allows(&user, &access::on(resource, verb, namespace, "", None));
+        let may_path = |method| known.policy.allows(&user, &access::path_action(method, "/v2/"));
+        let reason = match right {
+            Right::ReadShared => may_path(&Method::GET),
+            Right::WriteShared => may_path(&Method::PUT),
+            Right::List(namespace) => may("list", &PODS, namespace),
+            Right::Use(namespace) => may("create", &PODS, namespace).and(may("patch", &DEPLOYMENTS, namespace)),
+        };
+        reason.is_some()
+    }))
+}
+
+/// The user of a token, and what that may do with images.
+pub async fn admits(shell: &Shell, token: &str) -> Option<(String, Rights)> {
     match authenticate::verify(shell, token, &[API_AUDIENCE, AUDIENCE]).await {
         Ok(Ok(verified)) => {
-            permit(shell, &verified.user, writes).await.is_ok().then(|| Caller::of(verified.user).name())
+            // A daemon that stops admits nobody.
+            let rights = rights(shell, &verified.user).await.ok()?;
+            Some((Caller::of(verified.user).name(), rights))
         }
         Ok(Err(_)) | Err(_) => None,
     }
@@ -95,10 +116,16 @@ pub(crate) async fn serve(
         return login(shell, caller, credential);
     }
     let writes = !matches!(*request.method(), Method::GET | Method::HEAD);
-    permit(shell, user, writes).await?;
+    // There the registry decides, by the namespace that the request names.
+    let is_verb = request.uri().path().starts_with(skein_images::VERBS_PATH);
+    if !is_verb || !request.uri().query().is_some_and(|query| query.contains("namespace=")) {
+        permit(shell, user, writes).await?;
+    }
+    let rights = rights(shell, user).await?;
     let images = shell.backend.images().ok_or_else(Status::no_such_resource)?;
     let author = skein_images::Author::of(caller.name(), request.headers());
     request.extensions_mut().insert(author);
-    let answering = images.answer(request.map(|body| body.into_data_stream().map_err(io::Error::other).boxed()));
+    let answering =
+        images.answer(request.map(|body| body.into_data_stream().map_err(io::Error::other).boxed()), rights);
     Ok(answering.await.map(Body::from_stream))
 }

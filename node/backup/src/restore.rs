@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
+use skein_values::image::namespace_of;
 
 use crate::cluster::{Cluster, Report, State};
 use crate::error::{Error, Result, blocking};
@@ -148,13 +149,7 @@ impl Restore {
                 }
             }
             // Before the workloads, whose pods would ask a registry for these names.
-            for (name, image) in &plan.images {
-                let archive = self.repository.read(&self.secret, image.chunks.clone());
-                let imported = cluster.import_image(name.clone(), archive).await;
-                if let Some(warning) = imported.map_err(|error| error.about(format!("image {}", image.name)))? {
-                    report(format!("warning: {name}: {warning}"));
-                }
-            }
+            self.import_images(cluster, plan, false, report).await?;
             apply::apply(self, cluster, plan, report).await
         };
         let applied = applied.await;
@@ -162,5 +157,23 @@ impl Restore {
             lock.release().await;
         }
         applied
+    }
+
+    /// Imports the plan's images: those of namespaces, which must exist, or the shared ones.
+    async fn import_images(
+        &self,
+        cluster: &dyn Cluster,
+        plan: &Plan<'_>,
+        of_namespaces: bool,
+        report: Report<'_>,
+    ) -> Result<()> {
+        for (name, image) in plan.images.iter().filter(|(name, _)| namespace_of(name).is_some() == of_namespaces) {
+            let archive = self.repository.read(&self.secret, image.chunks.clone());
+            let imported = cluster.import_image(name.clone(), archive).await;
+            if let Some(warning) = imported.map_err(|error| error.about(format!("image {}", image.name)))? {
+                report(format!("warning: {name}: {warning}"));
+            }
+        }
+        Ok(())
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::Value;
+use skein_values::image::full_name;
 
 use crate::canonical::{is_remote, text_of};
 use crate::files::join;
 use crate::json::Json as _;
-use crate::names::hash;
+use crate::names::{self, familiar, hash};
 use crate::project::Project;
 
 /// One run of `docker`.
@@ -18,6 +19,46 @@ pub struct Build {
     pub args: Vec<String>,
     /// Its standard input.
     pub input: Option<String>,
+}
+
+impl Build {
+    /// The path of its Dockerfile; `None`: that is its input.
+    #[must_use]
+    pub fn file(&self) -> Option<&str> {
+        self.args.iter().find_map(|arg| arg.strip_prefix("--file=")).filter(|file| *file != "-")
+    }
+
+    /// The same for an image of a namespace. All its tags are full names, since a node offers every other tag of its engine to all
+    /// namespaces. `others` are the namespace's other builds, from which `dockerfile` or the arguments may start.
+    #[must_use]
+    pub fn for_namespace(&self, namespace: &str, others: &[&str], dockerfile: &str) -> Build {
+        let full = |name: &str| full_name(namespace, &familiar(name));
+        let is_other = |name: &str| others.iter().any(|other| familiar(other) == familiar(name));
+        let rename = |arg: &String| match (arg.strip_prefix("--tag="), arg.split_once("=docker-image://")) {
+            (Some(tag), _) => format!("--tag={}", full(tag)),
+            (_, Some((flag, base))) if is_other(base) => format!("{flag}=docker-image://{}", full(base)),
+            _ => arg.clone(),
+        };
+        let mut args: Vec<String> = self.args.iter().map(rename).collect();
+        let given = self.args.iter().filter_map(|arg| arg.strip_prefix("--build-arg="));
+        let lines = dockerfile.lines().map(str::trim_start).filter(|line| {
+            let word = line.split_whitespace().next().unwrap_or("").to_uppercase();
+            word == "FROM" || word == "ARG"
+        });
+        let copied = dockerfile.split_whitespace().filter_map(|word| word.strip_prefix("--from="));
+        let words: Vec<&str> =
+            lines.chain(given).chain(copied).flat_map(|text| text.split([' ', '\t', '=', '"'])).collect();
+        let is_stage = |name: &str| words.windows(2).any(|pair| pair[0].eq_ignore_ascii_case("as") && pair[1] == name);
+        let bases: BTreeSet<String> =
+            words.iter().filter(|word| is_other(word) && !is_stage(word)).map(|word| familiar(word)).collect();
+        for base in bases {
+            let flag = format!("--build-context={}=", base.strip_suffix(":latest").unwrap_or(&base));
+            if !args.iter().any(|arg| arg.starts_with(&flag)) {
+                args.insert(1, format!("{flag}docker-image://{}", full(&base)));
+            }
+        }
+        Build { args, input: self.input.clone() }
+    }
 }
 
 /// A service's image.
@@ -38,6 +79,12 @@ pub struct Image {
 }
 
 impl Project {
+    /// The namespace that it runs in.
+    #[must_use]
+    pub fn namespace(&self) -> String {
+        names::namespace(&self.name)
+    }
+
     /// The images of these services. Those that a build starts from come first.
     #[must_use]
     pub fn images(&self, services: &BTreeSet<String>) -> Vec<Image> {
@@ -132,4 +179,30 @@ impl Project {
 pub fn pulled(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Option<String> {
     (after.len() > 1 || !after.is_subset(before))
         .then(|| hash(&Vec::from_iter(after.iter().map(String::as_str)).join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespaces_build_gets_full_names_and_starts_from_that_namespaces_builds() {
+        let args =
+            ["build", "--tag=app", "--tag=app:2", "--build-context=tools=docker-image://tools:1", "--file=-", "."];
+        let build = Build { args: args.map(str::to_owned).into(), input: None };
+        let dockerfile = "FROM alpine AS stage\nFROM base\nCOPY --from=stage /a /a\nRUN unused";
+        let expected = [
+            "build",
+            "--build-context=base=docker-image://skein.internal/anna/base:latest",
+            "--tag=skein.internal/anna/app:latest",
+            "--tag=skein.internal/anna/app:2",
+            "--build-context=tools=docker-image://skein.internal/anna/tools:1",
+            "--file=-",
+            ".",
+        ];
+        assert_eq!(
+            build.for_namespace("anna", &["base:latest", "tools:1", "stage", "unused"], dockerfile).args,
+            expected
+        );
+    }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_model::custom::DEFINITION_KIND;
+use skein_values::image::OWN_TAGS;
 use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE, VOLUME_KIND};
 use skein_values::rank::Rank;
 
@@ -86,6 +87,12 @@ impl Name {
     #[must_use]
     pub fn is_image_tags(&self) -> bool {
         self.kind.as_str() == "ConfigMap" && self.namespace == SYSTEM_NAMESPACE && self.name == IMAGE_TAGS
+    }
+
+    /// Whether it is the one with the tags of a namespace's images.
+    #[must_use]
+    pub fn is_own_image_tags(&self) -> bool {
+        self.kind.as_str() == "ConfigMap" && self.name == OWN_TAGS
     }
 
     /// Whether it is a claim.

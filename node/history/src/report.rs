@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::object::FieldEdit;
 use skein_crdt_state::{ObjectKey, Scalar};
+use skein_values::image::{OWN_TAGS, short_name};
 use skein_values::kind::SYSTEM_NAMESPACE;
 use skein_values::rank::Rank;
 
@@ -334,11 +335,13 @@ fn of_images(change: &Change) -> Option<String> {
         name: String,
     }
     let About { kind, namespace, name } = &change.about;
-    if kind != "ConfigMap" || namespace != SYSTEM_NAMESPACE || name != IMAGE_TAGS {
+    if kind != "ConfigMap" || ((namespace != SYSTEM_NAMESPACE || name != IMAGE_TAGS) && name != OWN_TAGS) {
         return None;
     }
     // What somebody else has put there is no tag.
-    let name = |value: &Option<String>| serde_json::from_str::<Tag>(value.as_ref()?).ok().map(|tag| tag.name);
+    let name = |value: &Option<String>| {
+        serde_json::from_str::<Tag>(value.as_ref()?).ok().map(|tag| short_name(&tag.name).to_owned())
+    };
     let pushed = change.fields.iter().find_map(|field| name(&field.to)).map(|name| format!("pushed image {name}"));
     pushed.or_else(|| change.fields.iter().find_map(|field| name(&field.from)).map(|it| format!("removed image {it}")))
 }

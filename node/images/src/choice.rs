@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use skein_model::runtime::Login;
+use skein_values::image::namespace_of;
 
 use crate::oci::Digest;
 use crate::report::{Image, Pin, Tag, View};
@@ -78,6 +79,10 @@ pub(crate) fn candidates<'a>(view: &'a View, name: &str) -> Vec<(Candidate<'a>, 
     let mut found: Vec<(u64, Candidate<'a>, &'a str)> = Vec::new();
     if let Some(tag) = tag_of(view, name) {
         found.push((tag.pushed_ms, Candidate::Pushed(tag), "the cluster's tag"));
+    }
+    // By rule 3 of `crate::scope`.
+    if namespace_of(name).is_some() {
+        return found.into_iter().map(|(_, candidate, place)| (candidate, place)).collect();
     }
     for peer in view.peers.values() {
         for named in peer.report.named.iter().filter(|named| named.name == name) {
@@ -167,6 +172,7 @@ pub(crate) mod tests {
             members: reports.len(),
             peers: (1..).zip(reports).map(peer).collect(),
             tags: Default::default(),
+            has_own_images: true,
             settings: Default::default(),
         }
     }
@@ -178,6 +184,7 @@ pub(crate) mod tests {
             is_own,
             since_ms: 0,
             root: None,
+            health: None,
         }
     }
 

@@ -26,12 +26,13 @@ use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
 use skein_model::runtime::reference::Reference;
+use skein_values::image::namespace_of;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::install::SHARED;
 use crate::service::{Images, lock};
-use crate::{Body, Error, Result};
+use crate::{Body, Error, Result, Right, Rights};
 
 /// The endpoint's usual port on loopback.
 pub const PORT: u16 = 7500;
@@ -68,6 +69,7 @@ impl Author {
 /// A request about one repository.
 struct Call {
     author: Option<Author>,
+    rights: Rights,
     method: Method,
     /// The repository as the client wrote it.
     path: String,
@@ -154,19 +156,16 @@ async fn next_part(body: &mut Body) -> Result<Option<Bytes>> {
 }
 
 impl Images {
-    /// Answers a request below `/v2/` of somebody who may make it.
-    pub fn answer(self: Arc<Self>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+    /// Answers a request below `/v2/`, as far as its user's rights go.
+    pub fn answer(self: Arc<Self>, request: Request<Body>, rights: Rights) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let path = head.uri.path().strip_prefix("/v2").unwrap_or("").trim_matches('/');
-            if path.is_empty() {
-                return document(200, &json!({}), &[]);
-            }
             let url = reqwest::Url::parse(&format!("http://skein/?{}", head.uri.query().unwrap_or("")));
             let query = url.map_or_else(|_| BTreeMap::new(), |url| url.query_pairs().into_owned().collect());
             let (method, headers) = (head.method.clone(), head.headers.clone());
             let author = head.extensions.get::<Author>().cloned();
-            let call = Call { author, method, path: String::new(), repository: String::new(), query, headers };
+            let call = Call { author, rights, method, path: String::new(), repository: String::new(), query, headers };
             let (answer, subject) = match head.uri.path().strip_prefix(verbs::VERBS_PATH) {
                 Some(name) => (Box::pin(self.verb(&call, name.trim_matches('/'), body)).await, "NAME"),
                 None => Box::pin(self.route(call, path, body)).await,
@@ -176,8 +175,12 @@ impl Images {
     }
 
     async fn route(self: &Arc<Self>, mut call: Call, path: &str, body: Body) -> (Result<Answer>, &'static str) {
+        if let Err(error) = call.rights.need(Right::to_shared(!matches!(call.method, Method::GET | Method::HEAD))) {
+            return (Err(error), "NAME");
+        }
         let segments: Vec<&str> = path.split('/').collect();
         let (name, kind, last) = match segments.as_slice() {
+            [""] => return (Ok(document(200, &json!({}), &[])), "NAME"),
             ["_catalog"] => return (self.catalog(&call).await, "NAME"),
             [name @ .., "blobs", "uploads"] => (name, "uploads", ""),
             [name @ .., "blobs", "uploads", id] => (name, "uploads", *id),
@@ -190,6 +193,9 @@ impl Images {
             return (Err(Error::Invalid("a name has lower-case letters, digits and . _ - /".to_owned())), "NAME");
         };
         call.repository = reference.familiar().name;
+        if let Some(Err(error)) = namespace_of(&call.repository).map(|it| call.rights.need(Right::Use(it))) {
+            return (Err(error), "NAME");
+        }
         match (call.method.as_str(), kind, last) {
             ("GET" | "HEAD", "manifests", _) => (Box::pin(self.get_manifest(&call, last)).await, "MANIFEST"),
             ("GET" | "HEAD", "blobs", _) => (Box::pin(self.get_blob(&call, last)).await, "BLOB"),
@@ -246,19 +252,19 @@ impl Images {
             let is_engine =
                 reads && is_for_engine && password.as_ref().is_some_and(|it| lock(&self.tokens).contains_key(it));
             let user = match password {
-                Some(password) if !is_engine => self.config.cluster.admits(password, !reads).await,
+                Some(password) if !is_engine => self.config.cluster.admits(password).await,
                 _ => None,
             };
-            let is_admitted = is_engine || user.is_some();
-            if let Some(user) = user {
+            let mut rights = is_engine.then(|| Rights::of(|right| right == Right::ReadShared));
+            if let Some((user, own)) = user.filter(|(_, own)| own.has(Right::to_shared(!reads))) {
                 let author = Author::of(user, request.headers());
                 request.extensions_mut().insert(author);
+                rights = Some(own);
             }
-            let answer = match is_admitted {
-                true => {
-                    self.answer(request.map(|body| body.into_data_stream().map_err(io::Error::other).boxed())).await
-                }
-                false => refusal(401, "UNAUTHORIZED", "sign in with `skein image login`, or a token that may do this"),
+            let request = request.map(|body| body.into_data_stream().map_err(io::Error::other).boxed());
+            let answer = match rights {
+                Some(rights) => self.answer(request, rights).await,
+                None => refusal(401, "UNAUTHORIZED", "sign in with `skein image login`, or a token that may do this"),
             };
             Ok(answer.map(|body| StreamBody::new(body.map_ok(Frame::data).boxed())))
         })

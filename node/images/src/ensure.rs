@@ -1,4 +1,4 @@
-//! Gets a pod its image: `resolve` finds out which one the name stands for, `logins` whether the pod may run it, `install` brings it,
+//! Gets a pod its image: `scope` and `resolve` find out which one the name stands for, `logins` whether the pod may run it, `install` brings it,
 //! and `naming` makes sure that the engine finds it again.
 //!
 //! An engine may reach a registry that skein cannot, through its own mirrors, certificates and proxies. So it is asked last.
@@ -7,20 +7,23 @@ mod asked;
 mod logins;
 mod naming;
 mod resolve;
+mod scope;
 
 use std::sync::{Arc, Mutex};
 
 use futures::future::{BoxFuture, join};
 use skein_model::runtime::reference::{DOCKER_HUB, Reference, image_group};
 use skein_model::runtime::{Login, PullPolicy};
+use skein_values::image::namespace_of;
 use tokio::time::Instant;
 
 use crate::fetch::Origin;
 use crate::oci::{Digest, architecture_of};
 use crate::progress::Progress;
 use crate::report::{Image, Pin, View};
+use crate::scope::{namespace_of_slot, not_yours};
 use crate::service::{Chosen, Images, Listed, lock};
-use crate::{Credentials, Error, Result, Settings};
+use crate::{Credentials, EngineImage, Error, Result, Settings};
 
 /// A pod's need for an image.
 #[derive(Debug, Clone)]
@@ -35,11 +38,22 @@ pub struct Wish {
     pub slot: String,
 }
 
+/// For whom an image is wanted.
+#[derive(Debug, Clone)]
+pub(crate) struct Recipient {
+    /// The namespace whose images count; `None`: the wish names exactly what it means, and may have it.
+    pub(crate) namespace: Option<String>,
+    /// Whether it is a user who may let all pods of this node run the image.
+    pub(crate) opens: bool,
+}
+
 /// An image that is there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ensured {
     /// The engine's id of it; `None` on a node without one.
     pub id: Option<String>,
+    /// The reference that the engine has it by: the wish's, or the full name of a namespace's image.
+    pub image: String,
     /// Whether it came into the engine only now.
     pub is_new: bool,
     /// Whether it got the pod's name only now.
@@ -50,6 +64,8 @@ pub struct Ensured {
 struct Job<'a> {
     images: &'a Arc<Images>,
     wish: &'a Wish,
+    /// What the engine is asked for: the wish's reference, or the full name of a namespace's image.
+    image: String,
     reference: Reference,
     /// The familiar name.
     name: String,
@@ -81,19 +97,27 @@ impl Images {
     /// `None`: the caller goes on by itself. The cluster shares no images yet, the reference is invalid, or the workload is from before
     /// the upgrade that brought sharing and its engine has the image.
     pub fn ensure<'a>(self: &'a Arc<Self>, wish: &'a Wish) -> BoxFuture<'a, Option<Result<Ensured>>> {
-        Box::pin(async move {
-            let key = (image_group(&wish.slot), wish.image.clone());
-            let Some(mut job) = Box::pin(self.begin(wish)).await else {
+        let recipient = Recipient { namespace: namespace_of_slot(&wish.slot), opens: wish.slot.is_empty() };
+        Box::pin(async move { self.ensure_for(wish, &recipient).await })
+    }
+
+    pub(crate) async fn ensure_for(self: &Arc<Self>, wish: &Wish, recipient: &Recipient) -> Option<Result<Ensured>> {
+        let key = (image_group(&wish.slot), wish.image.clone());
+        let mut job = match Box::pin(self.begin(wish, recipient)).await {
+            Some(Ok(job)) => job,
+            Some(Err(error)) => return Some(Err(error)),
+            None => {
                 lock(&self.chosen).remove(&key);
                 return None;
-            };
-            let ensured = Box::pin(job.run()).await;
-            if let Ok(Ensured { id: Some(id), .. }) = &ensured {
-                let is_named = job.is_named(id);
-                lock(&self.chosen).insert(key, Chosen { id: id.clone(), name: is_named.then(|| job.name.clone()) });
             }
-            Some(ensured)
-        })
+        };
+        let ensured = Box::pin(job.run()).await;
+        if let Ok(Ensured { id: Some(id), .. }) = &ensured {
+            // Under the pod's own reference the engine may have a shared image.
+            let is_named = job.is_named(id) && job.image == wish.image;
+            lock(&self.chosen).insert(key, Chosen { id: id.clone(), name: is_named.then(|| job.name.clone()) });
+        }
+        Some(ensured)
     }
 
     /// The engine's id of the image that the pod of a slot starts from, if its reference may stand for another there.
@@ -104,20 +128,39 @@ impl Images {
         if name.is_some_and(has_name) { None } else { Some(id) }
     }
 
-    async fn begin<'a>(self: &'a Arc<Self>, wish: &'a Wish) -> Option<Job<'a>> {
-        let reference = Reference::parse(&wish.image)?;
-        let name = reference.familiar().to_string();
+    async fn begin<'a>(self: &'a Arc<Self>, wish: &'a Wish, recipient: &Recipient) -> Option<Result<Job<'a>>> {
+        let written = Reference::parse(&wish.image)?.familiar().to_string();
         let cluster = &self.config.cluster;
         let (view, is_old) = join(cluster.view(), cluster.predates_sharing(wish.slot.clone())).await;
-        let view = view?;
-        let here = self.look_up(&wish.image, &name).await.ok()?;
-        if is_old && here.as_ref().is_some_and(|(_, program)| !self.has_fetched_for(&wish.slot, &name, program)) {
+        let (view, namespace) = (view?, recipient.namespace.as_deref());
+        let image = match Box::pin(self.image_meant(&view, wish, &written, namespace)).await {
+            Ok(image) => image,
+            Err(error) => return Some(Err(error)),
+        };
+        let reference = Reference::parse(&image)?;
+        let name = reference.familiar().to_string();
+        let is_shared = namespace_of(&name).is_none();
+        let here = match self.look_up(&image, &name).await {
+            Ok(here) => here,
+            Err(_) if is_shared => return None,
+            // The caller would take the name for a shared image's.
+            Err(error) => return Some(Err(error)),
+        };
+        // An engine also takes the start of an id for a name.
+        let is_foreign =
+            |(here, namespace): (&Listed, &str)| is_shared && lock(&self.kept).is_of_others(here, namespace);
+        if here.as_ref().zip(namespace).is_some_and(is_foreign) {
+            return Some(Err(not_yours(&wish.image)));
+        }
+        let is_unfetched = |(_, program): &Listed| !self.has_fetched_for(&wish.slot, &name, program);
+        if is_old && is_shared && here.as_ref().is_some_and(is_unfetched) {
             return None;
         }
         let origin = Origin::new(&Arc::new(self.with_own_report(view)));
-        Some(Job {
+        Some(Ok(Job {
             images: self,
             wish,
+            image,
             reference,
             name,
             here,
@@ -125,8 +168,8 @@ impl Images {
             has_pulled: false,
             current: None,
             of_node: None,
-            is_open: wish.slot.is_empty(),
-        })
+            is_open: recipient.opens,
+        }))
     }
 
     /// How this node reaches the registry of an image.
@@ -169,11 +212,11 @@ impl Images {
 impl Job<'_> {
     async fn run(&mut self) -> Result<Ensured> {
         let pin = Box::pin(self.choose()).await?;
-        if let Some(id) = self.in_engine(&pin.image.program) {
+        if let Some(id) = self.in_engine(&pin.image) {
             let is_new = self.has_pulled;
             Box::pin(self.permit_present(&pin.image)).await?;
             let is_newly_named = Box::pin(self.name_present(&id, &pin.image)).await;
-            return Ok(Ensured { id: Some(id), is_new, is_newly_named });
+            return Ok(Ensured { id: Some(id), image: self.image.clone(), is_new, is_newly_named });
         }
         let images = self.images;
         lock(&images.pulls).push((self.wish.image.clone(), Instant::now(), self.origin.progress.clone()));
@@ -184,15 +227,22 @@ impl Job<'_> {
             Err(error) if !self.may_ask_engine(&pin.image, &error) => return Err(error),
             Err(error) => Some(Box::pin(self.pull_pinned_by_engine(&pin.image, &error)).await?),
         };
-        Ok(Ensured { id, is_new: true, is_newly_named: true })
+        Ok(Ensured { id, image: self.image.clone(), is_new: true, is_newly_named: true })
     }
 
-    /// The engine's id of a program.
-    fn in_engine(&self, program: &Digest) -> Option<String> {
-        match &self.here {
-            Some((here, own)) if own == program => Some(here.id.clone()),
-            _ => self.images.in_engine(program, &self.name).map(|image| image.id),
+    /// The engine's id of an image, under whatever name.
+    fn in_engine(&self, image: &Image) -> Option<String> {
+        if let Some((here, _)) = self.here.as_ref().filter(|(_, program)| *program == image.program) {
+            return Some(here.id.clone());
         }
+        let is_foreign = |name: &String| namespace_of(name).is_some_and(|it| Some(it) != namespace_of(&self.name));
+        let may_stand_in = |found: &EngineImage| {
+            let is_anothers = !found.names.is_empty() && found.names.iter().all(is_foreign);
+            image.fits(&found.config) && (image.health.is_some() || !is_anothers)
+        };
+        let listed = lock(&self.images.listed);
+        let fitting = listed.iter().filter(|(found, program)| *program == image.program && may_stand_in(found));
+        fitting.max_by_key(|(found, _)| found.names.contains(&self.name)).map(|(found, _)| found.id.clone())
     }
 
     /// What this node's engine has under the name.
@@ -262,11 +312,11 @@ impl Job<'_> {
         self.note_grant(login);
         self.has_pulled = true;
         self.images.list_engine().await?;
-        self.here = self.images.look_up(&self.wish.image, &self.name).await?;
+        self.here = self.images.look_up(&self.image, &self.name).await?;
         let removed = || Error::Engine("it was removed right after its pull".to_owned());
         let (found, program) = self.images.listed_as(&id).ok_or_else(removed)?;
         let (architecture, since_ms) = (architecture_of(&found.config), found.created_ms);
-        let image = Image { program, architecture, is_own: false, since_ms, root: None };
+        let image = Image { program, architecture, is_own: false, since_ms, root: None, health: None };
         lock(&self.images.kept).note_fetched(&self.name, &image);
         Ok((id, image))
     }

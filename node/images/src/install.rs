@@ -83,7 +83,8 @@ impl Images {
         let program = &pin.image.program;
         let held = view.peers.values().flat_map(|peer| &peer.report.held);
         let roots = held.filter(|(_, held)| held.as_ref() == Some(program)).map(|(root, _)| root);
-        let stored: BTreeSet<(bool, &Digest)> = roots.map(|root| (self.store.size(root).is_none(), root)).collect();
+        let rank = |root: &Digest| (pin.image.root.as_ref() != Some(root), self.store.size(root).is_none());
+        let stored: BTreeSet<((bool, bool), &Digest)> = roots.map(|root| (rank(root), root)).collect();
         let mut exporters = view.those(program.hex(), |report| report.engine_has(program));
         exporters.sort_by_key(|node| (*node != view.me, !view.is_near(node)));
         let stored = stored.into_iter().map(|(_, root)| Way::Stored(root.clone()));
@@ -138,12 +139,15 @@ impl Images {
         let mut failure = nobody_has(pin);
         let can_engine_pull = origin.upstream.is_some() && !pin.image.is_own;
         for way in self.ways(&origin.view, pin) {
+            // Anybody who may push can store a manifest whose configuration is this program's, and whose layers are not.
+            let may_be_false = matches!(&way, Way::Stored(root) if pin.image.root.as_ref() != Some(root));
             let installing = async {
                 let (origin, manifest) = self.follow(origin, pin, way).await?;
-                self.install_manifest(engine, &origin, &manifest, can_engine_pull).await
+                self.install_manifest(engine, &origin, &manifest, pin, can_engine_pull).await
             };
             match Box::pin(installing).await {
-                Err(error @ (Error::Full(_) | Error::Engine(_))) => return Err(error),
+                Err(error @ Error::Full(_)) => return Err(error),
+                Err(error @ Error::Engine(_)) if !may_be_false => return Err(error),
                 Err(error) => failure = error,
                 installed => return installed,
             }
@@ -156,10 +160,14 @@ impl Images {
         engine: &dyn Engine,
         origin: &Origin,
         manifest: &Digest,
+        pin: &Pin,
         can_engine_pull: bool,
     ) -> Result<Installed> {
         let blobs: Vec<Descriptor> = self.fetch_manifest(origin, manifest).await?.blobs().cloned().collect();
         let config = Box::pin(self.fetch_config(origin, &manifest.to_string(), manifest)).await?;
+        if !pin.image.fits(&config) {
+            return Err(nobody_has(pin));
+        }
         let layers = blobs.get(1..).unwrap_or_default();
         let (present, new) = layers.split_at(self.layers_in_engine(&config).min(layers.len()));
         let bytes = new.iter().map(|blob| blob.size).fold(0, u64::saturating_add);

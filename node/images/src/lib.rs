@@ -2,6 +2,7 @@
 //!
 //! `oci`, `report`, `settings`, `choice`, `chain` and `plan` decide, and do no IO. `ensure` finds a pod's image, `install` brings it
 //! into the engine, `fetch` and `peers` move blobs, `endpoint` speaks the distribution protocol, and `upkeep` keeps two copies and collects garbage.
+//! `scope` keeps the images of namespaces apart, and `rights` says what a user needs for them.
 //! The daemon provides a [`Cluster`], and the runtime an [`Engine`].
 
 mod archive;
@@ -22,7 +23,9 @@ mod peers;
 mod plan;
 mod progress;
 mod report;
+mod rights;
 mod room;
+mod scope;
 mod service;
 mod settings;
 mod sources;
@@ -49,12 +52,13 @@ pub use self::asked::ASKED_PREFIX;
 pub use self::backup::Running;
 pub use self::credentials::{Credentials, HelperError};
 pub use self::earlier::{Earlier, Unavailable};
-pub use self::endpoint::verbs::{Row, VERBS_PATH};
+pub use self::endpoint::verbs::{Row, Standing, VERBS_PATH};
 pub use self::endpoint::{Author, CHALLENGE, PORT, password_of};
 pub use self::ensure::{Ensured, Wish};
 pub use self::oci::Digest;
 pub use self::progress::size;
 pub use self::report::{Peer, Report, Tag, View, tag_key};
+pub use self::rights::{Right, Rights};
 pub use self::room::Shortage;
 pub use self::service::{Config, Images};
 pub use self::settings::Settings;
@@ -176,14 +180,15 @@ pub trait Cluster: Send + Sync + 'static {
     }
     /// Opens a stream that the peer hands to [`Images::serve_peer`].
     fn open(&self, peer: NodeId) -> BoxFuture<'_, io::Result<Stream>>;
-    /// Sets the cluster's tags by familiar name, and removes those that are `None`. The error is for the user.
+    /// Sets the cluster's tags by familiar name, and removes those that are `None`. All are shared, or of one namespace. The error is
+    /// for the user.
     fn set_tags(
         &self,
         edits: BTreeMap<String, Option<Tag>>,
         author: Option<Author>,
     ) -> BoxFuture<'_, Result<(), String>>;
-    /// The user of a token, if that may read images, or write them.
-    fn admits(&self, token: String, writes: bool) -> BoxFuture<'_, Option<String>>;
+    /// The user of a token, and what that may do.
+    fn admits(&self, token: String) -> BoxFuture<'_, Option<(String, Rights)>>;
     /// Tells this node's pods that wait for an image something, as an event.
     fn tell(&self, image: String, notice: Notice) -> BoxFuture<'_, ()>;
 }

@@ -175,6 +175,12 @@ pub(crate) fn program_of(config: &Value) -> Digest {
     Digest::of(json!([config["architecture"], config["rootfs"]["diff_ids"], settings]).to_string().as_bytes())
 }
 
+/// What identifies the command of an image's `HEALTHCHECK`, which is no part of its program and yet runs in its containers.
+pub(crate) fn health_of(config: &Value) -> Digest {
+    let command = config["config"]["Healthcheck"]["Test"].as_array().filter(|words| !words.is_empty());
+    Digest::of(json!(command).to_string().as_bytes())
+}
+
 /// The architecture in a configuration; empty if it names none.
 pub(crate) fn architecture_of(config: &Value) -> String {
     config["architecture"].as_str().unwrap_or("").to_owned()

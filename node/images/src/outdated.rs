@@ -14,12 +14,14 @@ use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use skein_model::runtime::logins::fitting;
 use skein_model::runtime::reference::{Reference, image_owner};
+use skein_values::image::full_name;
 use tokio::time::{Instant, timeout_at};
 
 use crate::choice::{tag_of, winner};
 use crate::fetch::Origin;
 use crate::oci::{Digest, program_of};
 use crate::report::{Image, View};
+use crate::scope::Bonds;
 use crate::service::{Images, lock};
 use crate::upstream::Upstream;
 use crate::{Credentials, Error, Result};
@@ -139,7 +141,10 @@ impl Images {
             for container in &containers {
                 // A container that has started has a valid name.
                 let Some(reference) = Reference::parse(&container.user.image) else { continue };
-                let name = reference.familiar().to_string();
+                let (namespace, written) = (&container.user.namespace, reference.familiar().to_string());
+                let bonds = Bonds { owner: image_owner(&container.slot), ..Bonds::default() };
+                let is_namespaces = view.means_own(namespace, &written, &bonds);
+                let name = if is_namespaces { full_name(namespace, &written) } else { written };
                 let known = self.known(&view, container, &name);
                 let is_own = known.image.as_ref().is_some_and(|image| image.is_own) || tag_of(&view, &name).is_some();
                 let plain = |state| Comparison { user: container.user.clone(), state, digest: None, reason: None };

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use skein_gossip::NodeId;
 
 use crate::earlier::Retired;
-use crate::oci::Digest;
+use crate::oci::{Digest, health_of};
 use crate::settings::Settings;
 
 /// The largest report, as the cluster's state takes it.
@@ -51,6 +52,10 @@ pub(crate) struct Image {
     /// The manifest or index that a tag led to; `None`: it was found in an engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root: Option<Digest>,
+    /// See `oci::health_of`. It is known if the configuration was read below `root`. Anybody can make an image of the same program
+    /// with another, which must not stand in for this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) health: Option<Digest>,
 }
 
 /// The image that all pods of one owner run.
@@ -115,10 +120,19 @@ pub struct View {
     pub absent: Vec<Report>,
     /// How many members could keep a copy, live or not.
     pub members: usize,
-    /// The cluster's own tags, by familiar name.
+    /// The cluster's own tags, by familiar name; those of namespaces by their full names.
     pub tags: BTreeMap<String, Tag>,
+    /// Whether all members know that a namespace can have images.
+    pub has_own_images: bool,
     /// How registries are reached.
     pub settings: Settings,
+}
+
+impl Image {
+    /// Whether a configuration of its program is one of this very image, as far as that is known.
+    pub(crate) fn fits(&self, config: &Value) -> bool {
+        self.health.as_ref().is_none_or(|health| *health == health_of(config))
+    }
 }
 
 impl View {

@@ -140,7 +140,7 @@ pub(crate) fn programs(listed: &[Listed]) -> BTreeSet<Digest> {
 }
 
 /// Whether the engine got this name only to take an image from this node.
-fn is_interim(name: &str) -> bool {
+pub(crate) fn is_interim(name: &str) -> bool {
     repository(name).ends_with(SHARED)
 }
 
@@ -196,7 +196,14 @@ impl Kept {
             }
             _ => (false, found.created_ms),
         };
-        Image { program: program.clone(), architecture: architecture_of(&found.config), is_own, since_ms, root: None }
+        Image {
+            program: program.clone(),
+            architecture: architecture_of(&found.config),
+            is_own,
+            since_ms,
+            root: None,
+            health: None,
+        }
     }
 }
 

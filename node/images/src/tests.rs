@@ -4,6 +4,7 @@
 
 mod endpoint;
 mod like_docker;
+mod namespaces;
 mod outdated;
 mod pulls;
 mod registry;
@@ -30,7 +31,7 @@ use crate::oci::{self, Manifest};
 use crate::service::lock;
 use crate::upstream::Upstream;
 use crate::{Body, Cluster, Config, Digest, Engine, EngineImage, Images, Notice, Peer, Result, Settings, Stream};
-use crate::{Credentials, Tag, View, Wish};
+use crate::{Credentials, Right, Rights, Tag, View, Wish};
 
 /// The name of a ReplicaSet that is older than the sharing of images.
 const BEFORE_UPGRADE: &str = "ancient";
@@ -153,7 +154,9 @@ impl Engine for FakeEngine {
     }
 
     fn id<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>> {
-        let id = lock(&self.images).get(image).map(|(_, sample)| sample.id());
+        let images = lock(&self.images);
+        let by_id = || images.values().map(|(_, sample)| sample.id()).find(|id| id == image);
+        let id = images.get(image).map(|(_, sample)| sample.id()).or_else(by_id);
         ready(id).boxed()
     }
 
@@ -253,7 +256,8 @@ impl Cluster for Member {
         }
         let (members, tags) = (peers.len() + absent.len(), lock(&self.0.tags).clone());
         let (architecture, settings) = ("amd64".to_owned(), Settings::default());
-        ready(Some(View { me: self.1, architecture, peers, absent, members, tags, settings })).boxed()
+        ready(Some(View { me: self.1, architecture, peers, absent, members, tags, has_own_images: true, settings }))
+            .boxed()
     }
 
     fn publish(&self, _: Vec<u8>, _: BTreeMap<String, BTreeSet<String>>) -> BoxFuture<'_, ()> {
@@ -298,8 +302,8 @@ impl Cluster for Member {
         ready(Ok(())).boxed()
     }
 
-    fn admits(&self, token: String, _: bool) -> BoxFuture<'_, Option<String>> {
-        ready((token == "token").then(|| "anna".to_owned())).boxed()
+    fn admits(&self, token: String) -> BoxFuture<'_, Option<(String, Rights)>> {
+        ready((token == "token").then(|| ("anna".to_owned(), Rights::of(|_| true)))).boxed()
     }
 
     fn tell(&self, _: String, notice: Notice) -> BoxFuture<'_, ()> {
@@ -325,7 +329,11 @@ async fn cluster(count: u8) -> (Arc<World>, Vec<Node>) {
 }
 
 fn wish(image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> Wish {
-    let set = ObjectKey::root(&Kind::new("Namespace"), "default", 1).child(&Kind::new("ReplicaSet.apps"), set, 1);
+    wish_in("default", image, set, policy, login)
+}
+
+fn wish_in(namespace: &str, image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> Wish {
+    let set = ObjectKey::root(&Kind::new("Namespace"), namespace, 1).child(&Kind::new("ReplicaSet.apps"), set, 1);
     Wish {
         image: image.to_owned(),
         policy,

@@ -1,4 +1,5 @@
 //! This cluster as `skein-images` sees it. The cluster's tags are the keys of a ConfigMap, so they merge like other state.
+//! Each namespace has those of its own images in another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,18 +18,20 @@ use skein_crdt_state::store::MAX_REPORT_BYTES;
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
 use skein_gossip::NodeId;
 use skein_images::{
-    ASKED_PREFIX, Author, Cluster, Config, Earlier, Images, Notice, Peer, Report, Settings, Stream, Tag, View, tag_key,
+    ASKED_PREFIX, Author, Cluster, Config, Earlier, Images, Notice, Peer, Report, Rights, Settings, Stream, Tag, View,
+    tag_key,
 };
-use skein_kube::resource::CONFIG_MAPS;
+use skein_kube::resource::{CONFIG_MAPS, NAMESPACES};
 use skein_model::cause::PULL_PROGRESS;
 use skein_model::objects::{DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
 use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::reference::image_group;
 use skein_model::slot::{self, SLOT_KIND};
 use skein_model::status::IMAGES;
 use skein_runtime::RuntimeHandle;
+use skein_values::image::{OWN_TAGS, namespace_of};
 use tracing::debug;
 
 use super::own_requests;
@@ -69,10 +72,21 @@ pub(super) fn open(
     images
 }
 
-fn data(node: &Node, name: &str) -> BTreeMap<String, String> {
-    let name = ApiRef { kind: CONFIG_MAPS.kind(), namespace: NAMESPACE.into(), name: name.into() };
+fn data(node: &Node, namespace: &str, name: &str) -> BTreeMap<String, String> {
+    let name = ApiRef { kind: CONFIG_MAPS.kind(), namespace: namespace.into(), name: name.into() };
     let data = node.projection().get(&name).and_then(|object| object.value["data"].as_object());
     data.into_iter().flatten().filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+}
+
+/// The tags as they are stored, each after the namespace that it is one of.
+fn tags(node: &Node) -> Vec<(Option<Arc<str>>, String)> {
+    let mut all: Vec<_> = data(node, NAMESPACE, TAGS).into_values().map(|text| (None, text)).collect();
+    for (namespace, _) in node.projection().list(&NAMESPACES.kind(), None) {
+        all.extend(
+            data(node, &namespace.name, OWN_TAGS).into_values().map(|text| (Some(namespace.name.clone()), text)),
+        );
+    }
+    all
 }
 
 /// A member, whether it is alive, and its report.
@@ -83,7 +97,8 @@ struct Unparsed {
     me: NodeId,
     architecture: String,
     members: Vec<Reported>,
-    tags: BTreeMap<String, String>,
+    tags: Vec<(Option<Arc<str>>, String)>,
+    has_own_images: bool,
     settings: BTreeMap<String, String>,
 }
 
@@ -105,8 +120,9 @@ impl Unparsed {
             me: node.me(),
             architecture: of_engine.or_else(|| status.labels.get("kubernetes.io/arch"))?.clone(),
             members: node.store().members().active().iter().map(member).collect(),
-            tags: data(node, TAGS),
-            settings: data(node, SETTINGS),
+            tags: tags(node),
+            has_own_images: node.release() >= FOURTH_RELEASE,
+            settings: data(node, NAMESPACE, SETTINGS),
         })
     }
 
@@ -125,9 +141,12 @@ impl Unparsed {
             }
         }
         // What somebody else has put into the ConfigMap is no tag.
-        let tags = self.tags.values().filter_map(|text| serde_json::from_str::<Tag>(text).ok());
+        let tags = self.tags.iter().filter_map(|(namespace, text)| {
+            serde_json::from_str::<Tag>(text).ok().filter(|tag| namespace_of(&tag.name) == namespace.as_deref())
+        });
         let (tags, settings) = (tags.map(|tag| (tag.name.clone(), tag)).collect(), Settings::of(&self.settings));
-        View { me: self.me, architecture: self.architecture, peers, absent, members, tags, settings }
+        let Unparsed { me, architecture, has_own_images, .. } = self;
+        View { me, architecture, peers, absent, members, tags, has_own_images, settings }
     }
 }
 
@@ -259,8 +278,10 @@ impl Cluster for Member {
         let data: Map<String, Value> = edits.iter().map(|(name, tag)| (tag_key(name), text(tag))).collect();
         Box::pin(async move {
             let api = self.api.upgrade().ok_or_else(|| "this node is stopping".to_owned())?;
-            let all = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
-            let write = |data: Map<String, Value>| Box::pin(own_requests::set_data(&api, &all, TAGS, data.into()));
+            let own = edits.keys().find_map(|name| namespace_of(name));
+            let (namespace, name) = own.map_or((NAMESPACE, TAGS), |namespace| (namespace, OWN_TAGS));
+            let all = format!("/api/v1/namespaces/{namespace}/configmaps");
+            let write = |data: Map<String, Value>| Box::pin(own_requests::set_data(&api, &all, name, data.into()));
             let Some(author) = author else { return write(data).await };
             // The ConfigMap's creation is no part of the operation, whose undo would otherwise delete all tags.
             write(Map::new()).await?;
@@ -268,8 +289,8 @@ impl Cluster for Member {
         })
     }
 
-    fn admits(&self, token: String, writes: bool) -> BoxFuture<'_, Option<String>> {
-        Box::pin(async move { skein_api::registry::admits(&*self.shell()?, &token, writes).await })
+    fn admits(&self, token: String) -> BoxFuture<'_, Option<(String, Rights)>> {
+        Box::pin(async move { skein_api::registry::admits(&*self.shell()?, &token).await })
     }
 
     fn tell(&self, image: String, notice: Notice) -> BoxFuture<'_, ()> {

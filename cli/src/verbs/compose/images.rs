@@ -10,6 +10,7 @@ use skein_compose::{Build, Declared, Image, Project, Record, familiar, hash, pat
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
+use super::stock::Stock;
 use super::{note, read, warn};
 use crate::args::compose::{BuildFlags, Deploying};
 use crate::client::{Client, ClientError};
@@ -94,9 +95,9 @@ async fn unnamed_volumes(project: &str) -> io::Result<BTreeMap<String, Option<St
 }
 
 /// An image's `VOLUME`s. The node has no login to a private registry, which this user's Docker may have.
-async fn inspect(client: &Client, one: &Image) -> Result<BTreeSet<String>, Failure> {
+async fn inspect(client: &Client, namespace: &str, one: &Image) -> Result<BTreeSet<String>, Failure> {
     let (name, policy) = (one.name.as_str(), if one.can_pull { "IfNotPresent" } else { "Never" });
-    let told = image::fetch(client, name, policy).await;
+    let told = image::fetch(client, namespace, name, policy).await;
     let failure = match told.map(|mut told| serde_json::from_value(told["volumes"].take())) {
         Ok(Ok(volumes)) => return Ok(volumes),
         Ok(Err(_)) => Failure::new("this node has no engine that could tell"),
@@ -114,6 +115,7 @@ async fn inspect(client: &Client, one: &Image) -> Result<BTreeSet<String>, Failu
 /// What the images declare of which the record does not know it, by service.
 pub(super) async fn declared(
     client: &Client,
+    namespace: &str,
     images: &[Image],
     arrived: &Arrived,
     record: Option<&Record>,
@@ -126,7 +128,7 @@ pub(super) async fn declared(
         if record.and_then(|record| record.declared.get(&one.service)).is_some_and(|known| known.image == image) {
             continue;
         }
-        match Box::pin(inspect(client, one)).await {
+        match Box::pin(inspect(client, namespace, one)).await {
             Ok(volumes) => drop(all.insert(one.service.clone(), Declared { image, volumes })),
             Err(why) => warn(format!(
                 "{}: if {name} has a VOLUME that the file does not mount, stop and restart discard its files, since it cannot be inspected: {why}",
@@ -137,28 +139,39 @@ pub(super) async fn declared(
     all
 }
 
-/// The ids of the cluster's images of a name.
-async fn ids(client: &Client, name: &str) -> Result<BTreeSet<String>, Failure> {
-    let (overview, name) = (image::overview(client).await?, familiar(name));
-    let rows = overview["images"].as_array().into_iter().flatten();
-    Ok(rows.filter(|row| row["name"] == name.as_str()).map(|row| row["id"].to_string()).collect())
-}
-
-async fn pull_one(client: &Client, name: &str, arrived: &mut Arrived) -> Result<(), Failure> {
-    let before = ids(client, name).await?;
-    Box::pin(image::pull(client, name)).await?;
-    let after = ids(client, name).await?;
+async fn pull_one(client: &Client, namespace: &str, name: &str, arrived: &mut Arrived) -> Result<(), Failure> {
+    let before = Stock::of(client, namespace, name).await?.ids();
+    Box::pin(image::fetch(client, namespace, name, "Always")).await?;
+    let after = Stock::of(client, namespace, name).await?.ids();
     arrived.extend(pulled(&before, &after).map(|id| (familiar(name), id)));
     Ok(())
+}
+
+/// A project's build as one of its namespace.
+async fn for_namespace(project: &Project, name: &str, build: &Build) -> Build {
+    let all = project.images(&project.services().into_iter().collect());
+    let others = all.iter().filter(|one| one.build.is_some() && one.name != name).map(|one| one.name.as_str());
+    let text = match build.file() {
+        // One that cannot be read here is in a remote context, or Docker will say why.
+        Some(path) => tokio::fs::read_to_string(path).await.ok(),
+        None => build.input.clone(),
+    };
+    build.for_namespace(&project.namespace(), &Vec::from_iter(others), text.as_deref().unwrap_or(""))
 }
 
 /// Builds an image and pushes it, so that the cluster has it before a pod asks. Returns its name and what identifies it.
 async fn build_one(
     client: &Client,
+    project: &Project,
     (name, build): (&str, &Build),
     more: &[String],
     record: Option<&Record>,
 ) -> Result<(String, String), Failure> {
+    let namespace = project.namespace();
+    let stock = Stock::of(client, &namespace, name).await?;
+    let (tag, owner) =
+        (stock.full_name.as_deref().unwrap_or(name), stock.full_name.as_ref().map(|_| namespace.as_str()));
+    let build = if owner.is_some() { for_namespace(project, name, build).await } else { build.clone() };
     note(format!("Building {name}."));
     let mut command = Command::new("docker");
     // The context comes last.
@@ -173,11 +186,12 @@ async fn build_one(
         return Err(Failure::new(format!("Docker cannot build {name}")).next("its output above says why"));
     }
     // An image's own id may differ between builds that give the same files and settings.
-    let facts = docker(&["image", "inspect", "--format={{json .RootFS}}{{json .Config}}", name]).await;
+    let facts = docker(&["image", "inspect", "--format={{json .RootFS}}{{json .Config}}", tag]).await;
     let id = hash(&facts.map_err(|error| image::no_docker(&error))?);
     let is_known = record.is_some_and(|record| record.images.get(&familiar(name)) == Some(&id));
-    if !is_known || ids(client, name).await?.is_empty() {
-        note(Box::pin(image::push(client, name, None)).await?);
+    if !is_known || stock.is_anothers_build() || Stock::of(client, &namespace, name).await?.is_empty() {
+        let digest = Box::pin(image::push(client, tag, owner, None)).await?;
+        note(format!("{} has {name} as {digest}.", image::holder(owner)));
     }
     Ok((familiar(name), id))
 }
@@ -185,11 +199,13 @@ async fn build_one(
 /// Builds and pulls what `up` needs first. The nodes pull what is merely missing.
 pub(super) async fn provide(
     client: &Client,
+    project: &Project,
     images: &[Image],
     flags: &Deploying,
     record: Option<&Record>,
 ) -> Result<Arrived, Failure> {
     let (mut arrived, mut seen) = (Arrived::new(), BTreeSet::new());
+    let namespace = project.namespace();
     let is_built = |name: &str| images.iter().any(|other| other.name == name && other.build.is_some());
     for one in images {
         let pulls = match flags.pull.as_deref() {
@@ -203,17 +219,21 @@ pub(super) async fn provide(
         let Some(build) = one.build.as_ref().filter(|_| !flags.no_build) else {
             if pulls {
                 note(format!("Pulling {}.", one.name));
-                pull_one(client, &one.name, &mut arrived).await?;
+                pull_one(client, &namespace, &one.name, &mut arrived).await?;
             }
             continue;
         };
         let mut builds = flags.build || one.builds_always;
-        if !builds && (pulls || ids(client, &one.name).await?.is_empty()) {
-            // As in Docker, what no registry has is built.
-            builds = !one.can_pull || pull_one(client, &one.name, &mut arrived).await.is_err();
+        if !builds {
+            let stock = Stock::of(client, &namespace, &one.name).await?;
+            builds = stock.is_anothers_build();
+            if !builds && (pulls || stock.is_empty()) {
+                // As in Docker, what no registry has is built.
+                builds = !one.can_pull || pull_one(client, &namespace, &one.name, &mut arrived).await.is_err();
+            }
         }
         if builds {
-            let (name, id) = Box::pin(build_one(client, (one.name.as_str(), build), &[], record)).await?;
+            let (name, id) = Box::pin(build_one(client, project, (one.name.as_str(), build), &[], record)).await?;
             arrived.insert(name, id);
         }
     }
@@ -224,7 +244,7 @@ pub(super) async fn provide(
 async fn remember(client: &Client, project: &Project, arrived: Arrived) -> Result<(), Failure> {
     let cluster = read(client, &project.name).await?;
     if let Some(mut record) = cluster.record(&project.name)?.filter(|_| !arrived.is_empty()) {
-        record.note_pulls(&super::programs::pulled(client, arrived.keys()).await);
+        record.note_pulls(&super::programs::pulled(client, &cluster.namespace, arrived.keys()).await);
         record.images.extend(arrived);
         let secret = record.secret();
         client.apply(&path_of(&secret), &secret, false).await?;
@@ -243,7 +263,7 @@ pub(super) async fn build(client: &Client, project: &Project, flags: &BuildFlags
     }
     for one in &images {
         if let Some(build) = &one.build {
-            let built = Box::pin(build_one(client, (one.name.as_str(), build), &more, None)).await?;
+            let built = Box::pin(build_one(client, project, (one.name.as_str(), build), &more, None)).await?;
             remember(client, project, Arrived::from([built])).await?;
         }
     }
@@ -252,12 +272,13 @@ pub(super) async fn build(client: &Client, project: &Project, flags: &BuildFlags
 
 /// Runs `pull`.
 pub(super) async fn pull(client: &Client, project: &Project, services: &[String], how: Pulling) -> Result<(), Failure> {
+    let namespace = project.namespace();
     let (mut arrived, mut seen, mut outcome) = (Arrived::new(), BTreeSet::new(), Ok(()));
     for one in project.images(&project.select(services, false)) {
         if !one.can_pull || (how.ignore_buildable && one.build.is_some()) || !seen.insert(one.name.clone()) {
             continue;
         }
-        match pull_one(client, &one.name, &mut arrived).await {
+        match pull_one(client, &namespace, &one.name, &mut arrived).await {
             Ok(()) if how.quiet => {}
             Ok(()) => note(format!("The cluster has {}.", one.name)),
             Err(failure) if how.ignore_failures || one.build.is_some() => warn(failure),
@@ -279,13 +300,18 @@ pub(super) async fn remove(client: &Client, project: &Project, services: &[Strin
         if !chosen.contains(&one.service) || !(all || is_local) || !seen.insert(one.name.clone()) {
             continue;
         }
+        let mut tag = one.name.clone();
         if one.build.is_some() {
-            match client.delete(&image::path_of(&one.name)?).await {
+            let namespace = project.namespace();
+            let full_name = Stock::of(client, &namespace, &one.name).await?.full_name;
+            let path = image::path_of(&one.name, full_name.as_ref().map(|_| namespace.as_str()))?;
+            tag = full_name.unwrap_or(tag);
+            match client.delete(&path).await {
                 Ok(()) | Err(ClientError::Refused { code: 404, .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        match docker(&["image", "rm", "--", one.name.as_str()]).await {
+        match docker(&["image", "rm", "--", tag.as_str()]).await {
             Ok(_) => note(format!("The image {} is removed.", one.name)),
             Err(error) => warn(format!("this machine's Docker has not removed {}: {error}", one.name)),
         }

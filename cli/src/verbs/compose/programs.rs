@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use skein_compose::{Cluster, Image, Pulled, familiar};
 
 use super::images::docker;
+use super::stock::Stock;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::verbs::image;
@@ -27,7 +28,14 @@ pub(super) async fn current(
             continue;
         }
         let can_pull = one.can_pull && may_pull;
-        let fetch = || Box::pin(image::fetch(client, &one.name, if can_pull { "IfNotPresent" } else { "Never" }));
+        let fetch = || {
+            Box::pin(image::fetch(
+                client,
+                &cluster.namespace,
+                &one.name,
+                if can_pull { "IfNotPresent" } else { "Never" },
+            ))
+        };
         let mut told = fetch().await;
         // This user's Docker may have a login that the node lacks.
         if told.is_err() && can_pull && docker(&["pull", "--quiet", "--", &one.name]).await.is_ok() {
@@ -48,21 +56,21 @@ pub(super) async fn current(
 
 /// Whether a pod would fail as this node has. A user may lack the right to ask, and an image may be for the other machines.
 async fn is_missing(client: &Client, cluster: &Cluster, name: &str, failure: &Failure) -> bool {
-    let Ok(overview) = image::overview(client).await else { return false };
-    let is_there = overview["images"].as_array().into_iter().flatten().any(|row| row["name"] == name);
+    let Ok(stock) = Stock::of(client, &cluster.namespace, name).await else { return false };
     let is_for_others = cluster.is_mixed() && failure.to_string().contains("is not built for");
-    !is_there && !is_for_others
+    stock.is_empty() && !is_for_others
 }
 
 /// For each name that has just been pulled or built, what has arrived if the cluster prefers another image.
 pub(super) async fn pulled<'a>(
     client: &Client,
+    namespace: &str,
     names: impl Iterator<Item = &'a String>,
 ) -> BTreeMap<String, Option<Pulled>> {
     let mut all = BTreeMap::new();
     for name in names {
         // Without an answer the cluster's choice holds.
-        let told = Box::pin(image::fetch(client, name, "Never")).await.unwrap_or_default();
+        let told = Box::pin(image::fetch(client, namespace, name, "Never")).await.unwrap_or_default();
         let both = told["fetched"].as_str().zip(told["program"].as_str()).filter(|both| both.0 != both.1);
         all.insert(
             name.clone(),

@@ -207,13 +207,13 @@ pub(super) async fn with_images(
 ) -> Result<Request, Failure> {
     let record = cluster.record(&project.name)?;
     let chosen = project.images(&project.select(&request.services, !request.no_deps));
-    request.images = Box::pin(images::provide(client, &chosen, flags, record.as_ref())).await?;
-    request.pulled = Box::pin(programs::pulled(client, request.images.keys())).await;
+    request.images = Box::pin(images::provide(client, project, &chosen, flags, record.as_ref())).await?;
+    request.pulled = Box::pin(programs::pulled(client, &cluster.namespace, request.images.keys())).await;
     let may_pull = flags.pull.as_deref() != Some("never");
     request.programs = Box::pin(programs::current(client, cluster, &chosen, may_pull)).await?;
     let mut known = request.images.clone();
     known.extend(request.programs.iter().filter_map(|(name, program)| Some((name.clone(), program.clone()?))));
-    request.declared = Box::pin(images::declared(client, &chosen, &known, record.as_ref())).await;
+    request.declared = Box::pin(images::declared(client, &cluster.namespace, &chosen, &known, record.as_ref())).await;
     Ok(request)
 }
 

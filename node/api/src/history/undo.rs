@@ -153,7 +153,7 @@ impl Undo {
     /// Who may push images may take that back, although the tags are in a ConfigMap that only administrators may write.
     fn call_for(&self, step: &Step) -> Result<Call, Status> {
         let mut call = self.call.another(Method::POST, "/", &Value::Null)?;
-        if step.name.is_image_tags() && step.action == Action::Change {
+        if (step.name.is_image_tags() && step.action == Action::Change) || step.name.is_own_image_tags() {
             call.caller.user = master(&call.caller.user.name);
         }
         Ok(call)

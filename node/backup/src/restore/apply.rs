@@ -30,8 +30,12 @@ pub(super) async fn apply(restore: &Restore, cluster: &dyn Cluster, plan: &Plan<
     let mut refused = Vec::new();
     // Owners and managers return before the webhooks too, which would judge those writes.
     let (first, last) = plan.steps.split_at(plan.steps.partition_point(|step| step.object.rank() < Rank::Admission));
-    for steps in [first, last] {
-        apply_steps(restore, cluster, steps, report, &mut refused).await?;
+    let (containers, rest) = first.split_at(first.partition_point(|step| step.object.rank() == Rank::Container));
+    write_ranks(restore, cluster, containers, report, &mut refused).await?;
+    restore.import_images(cluster, plan, true, report).await?;
+    for (unwritten, all) in [(rest, first), (last, last)] {
+        write_ranks(restore, cluster, unwritten, report, &mut refused).await?;
+        return_relations(cluster, all, report, &mut refused).await?;
     }
     if refused.is_empty() {
         return Ok(());
@@ -41,7 +45,7 @@ pub(super) async fn apply(restore: &Restore, cluster: &dyn Cluster, plan: &Plan<
     Err(Error::Other(format!("all was restored but for {count}: {named}; remove the cause and restore again")))
 }
 
-async fn apply_steps(
+async fn write_ranks(
     restore: &Restore,
     cluster: &dyn Cluster,
     all: &[Step<'_>],
@@ -63,6 +67,16 @@ async fn apply_steps(
             refused.extend(futures::future::join_all(writes).await.into_iter().filter_map(Result::err));
         }
     }
+    Ok(())
+}
+
+/// Gives written objects their owners and their fields' managers.
+async fn return_relations(
+    cluster: &dyn Cluster,
+    all: &[Step<'_>],
+    report: Report<'_>,
+    refused: &mut Vec<Error>,
+) -> Result<()> {
     link_owners(cluster, all, refused).await?;
     for steps in all.chunks(WRITES_AT_ONCE) {
         let writes: Vec<_> = steps.iter().map(|step| return_fields(cluster, &step.object, report)).collect();

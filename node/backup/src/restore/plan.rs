@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use skein_values::image::{full_name, namespace_of};
 use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 
 use super::claims::{Homes, class_of, pin, pods_using, volume_of};
@@ -77,9 +78,14 @@ impl<'a> Plan<'a> {
         // An alias returns only for a workload that needs it.
         images.retain(|image| restore.state.objects.iter().all(|object| !object.builds.contains_key(&image.name)));
         if let Some(objects) = of {
-            let references = objects.iter().flat_map(Object::image_references);
-            let used: BTreeSet<String> = references.filter_map(|reference| cluster.image_name(reference)).collect();
-            images.retain(|image| used.contains(&image.name));
+            let mut used = BTreeSet::new();
+            for object in objects {
+                for name in object.image_references().filter_map(|reference| cluster.image_name(reference)) {
+                    used.extend([full_name(object.namespace(), &name), name]);
+                }
+            }
+            let is_whole = |namespace: &str| objects.iter().any(|it| it.kind() == NAMESPACE && it.name() == namespace);
+            images.retain(|image| used.contains(&image.name) || namespace_of(&image.name).is_some_and(is_whole));
         }
         if images.is_empty() {
             return Ok(());

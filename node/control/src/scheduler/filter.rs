@@ -104,7 +104,10 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
         return Some(refusal);
     }
     if let Some(known) = room.architectures
-        && let Some(image) = needs.images.iter().find(|image| known.lacks(image, &node.capacity.architecture))
+        && let Some(image) = needs
+            .images
+            .iter()
+            .find(|image| known.lacks(&needs.inter_pod.namespace, image, &node.capacity.architecture))
     {
         return Some(Refusal::Architecture(image));
     }

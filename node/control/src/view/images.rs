@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skein_crdt_state::Store;
 use skein_model::runtime::reference::familiar;
 use skein_model::status::ARCHITECTURES;
+use skein_values::image::full_name;
 
 use crate::hash::seed;
 
@@ -87,9 +88,10 @@ impl Architectures {
         !self.by_name.is_empty() && !architecture.is_empty() && !self.common.contains(architecture)
     }
 
-    /// Whether an image, as a pod names it, is known to lack an architecture.
-    pub(crate) fn lacks(&self, image: &str, architecture: &str) -> bool {
-        familiar(image).and_then(|name| self.by_name.get(&name)).is_some_and(|known| !known.contains(architecture))
+    /// Whether an image, as a pod of a namespace names it, is known to lack an architecture.
+    pub(crate) fn lacks(&self, namespace: &str, image: &str, architecture: &str) -> bool {
+        let known = |name: String| self.by_name.get(&full_name(namespace, &name)).or_else(|| self.by_name.get(&name));
+        familiar(image).and_then(known).is_some_and(|known| !known.contains(architecture))
     }
 }
 
@@ -106,5 +108,12 @@ mod tests {
         };
         assert_eq!([bytes(&["web"]), bytes(&["web:1"]), bytes(&["host:5000/db"])], [7, 0, 5]);
         assert_eq!(bytes(&["web:latest", "host:5000/db", "other"]), 12);
+    }
+
+    #[test]
+    fn a_namespaces_image_has_its_own_architectures() {
+        let built = |name: String, architecture: &str| BTreeMap::from([(name, [architecture.to_owned()].into())]);
+        let known = Architectures::of([built("web:1".into(), "amd64"), built(full_name("anna", "web:1"), "arm64")]);
+        assert_eq!(["anna", "ben"].map(|namespace| known.lacks(namespace, "web:1", "amd64")), [true, false]);
     }
 }

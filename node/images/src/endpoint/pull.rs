@@ -150,7 +150,8 @@ impl Images {
 
     pub(super) async fn catalog(&self, call: &Call) -> Result<Answer> {
         let view = self.need_view().await?;
-        let (names, link) = page(call, "_catalog", view.tags.keys().map(|name| repository(name)).collect());
+        let seen = view.tags.keys().filter(|name| call.rights.sees(name));
+        let (names, link) = page(call, "_catalog", seen.map(|name| repository(name)).collect());
         Ok(document(200, &json!({"repositories": names}), link.as_slice()))
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
+use skein_values::image::{namespace_of, short_name};
 
 use super::{Answer, Author, Call, empty, next_part, refusal};
 use crate::choice::repository;
@@ -19,6 +20,25 @@ use crate::{Body, Error, Result};
 
 /// How many nodes are asked to keep the second copy.
 const MAX_KEEPERS: usize = 3;
+/// The most tags of one namespace. A further one is refused.
+const MAX_OWN_TAGS: usize = 64;
+
+/// Fails if a namespace cannot have a tag of this name.
+pub(super) fn check_own_tag(view: &View, name: &str) -> Result<()> {
+    let Some(namespace) = namespace_of(name) else { return Ok(()) };
+    if !view.has_own_images {
+        let why = "a namespace can have images once all nodes are upgraded; skein peers shows their versions";
+        return Err(Error::Unavailable(why.to_owned()));
+    }
+    let others = view.tags.keys().filter(|other| namespace_of(other) == Some(namespace) && *other != name);
+    if others.count() >= MAX_OWN_TAGS {
+        let next = "remove one with skein image rm";
+        return Err(Error::Denied(format!(
+            "the namespace {namespace} has {MAX_OWN_TAGS} images, which is the most; {next}"
+        )));
+    }
+    Ok(())
+}
 
 impl Images {
     pub(super) async fn upload(&self, call: &Call, id: &str, mut body: Body) -> Result<Answer> {
@@ -99,6 +119,7 @@ impl Images {
         author: Option<Author>,
     ) -> Result<(Tag, Option<String>)> {
         let view = self.need_view().await?;
+        check_own_tag(&view, &name)?;
         let (tree, manifest) = (self.store.tree(root).await?, self.store.manifest(root).await?);
         let mut architectures = manifest.architectures();
         if let Some(config) = &manifest.config
@@ -145,8 +166,10 @@ impl Images {
         let is_meant = |tag: &&Tag| tag.name == name || format!("{}@{}", repository(&tag.name), tag.digest) == name;
         let names: BTreeSet<String> = view.tags.values().filter(is_meant).map(|tag| tag.name.clone()).collect();
         if names.is_empty() {
+            let whose = namespace_of(name).map_or_else(|| "cluster".to_owned(), |it| format!("namespace {it}"));
+            let name = short_name(name);
             return Err(Error::Missing(format!(
-                "the cluster has no tag {name}; `docker rmi` removes an engine's image"
+                "the {whose} has no tag {name}; `docker rmi` removes an engine's image"
             )));
         }
         let edits = names.iter().map(|name| (name.clone(), None)).collect();

@@ -2,11 +2,15 @@
 //!
 //! | Request | Answer |
 //! |---|---|
-//! | `GET` | `images`, a list of [`Row`]; `endpoint`, the port on loopback |
+//! | `GET` | `images`, a list of [`Row`]; `endpoint`, the port on loopback; the fields of [`Standing`] |
+//! | `GET ?image=NAME` | the same, also with the shared images of that name for a user who may not list them all |
 //! | `PUT NAME` with an archive | `digest`, `warning` |
 //! | `POST NAME`, perhaps with the user's `logins` | lines with `progress`, and last one with `error`, or with `done` and the image's `volumes` |
 //! | `POST NAME?policy=IfNotPresent`, or `Never` | the same, for the image that a pod of that policy would get |
 //! | `DELETE NAME` | `removed` |
+//!
+//! With `?namespace=`, `PUT` and `DELETE` are about that namespace's image, `POST` gets what its pods would, and the list leaves out
+//! other namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,18 +19,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skein_model::runtime::reference::familiar;
 use skein_model::runtime::{Login, PullPolicy};
+use skein_values::image::{full_name, namespace_of};
 
+use super::push::check_own_tag;
 use super::{Answer, Call, document, next_part, refusal, respond};
-use crate::ensure::Wish;
+use crate::choice::tag_of;
+use crate::ensure::{Recipient, Wish};
 use crate::oci::Digest;
 use crate::report::View;
 use crate::service::Images;
-use crate::{Body, Error, Result, archive};
+use crate::{Body, Error, Result, Right, archive};
 
 /// The path of the list. An image's name follows it after a slash.
 pub const VERBS_PATH: &str = "/v2/_skein/images";
@@ -59,8 +65,11 @@ impl Pull {
 /// An image as `skein image ls` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// Its familiar name.
+    /// Its familiar name; of a namespace's image the full one.
     pub name: String,
+    /// The namespace that it belongs to; `None`: all share it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     /// `pushed`, `built` or `pulled`.
     pub origin: String,
     /// Of a pushed image its manifest's digest, of another that of its files and settings.
@@ -73,20 +82,71 @@ pub struct Row {
     pub machines: BTreeSet<String>,
 }
 
+/// What a command needs to know to choose between a namespace's images and the shared ones. An earlier release says none of it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Standing {
+    /// Whether a namespace can have images.
+    pub has_own_images: bool,
+    /// Whether the user may push those of the namespace that the request names.
+    pub may_use: bool,
+    /// Whether the user may push shared images.
+    pub may_share: bool,
+    /// Whether the user may also deploy in every namespace.
+    pub is_administrator: bool,
+}
+
+impl Call {
+    /// The namespace that the request names.
+    fn namespace(&self) -> Result<Option<&str>> {
+        let named = self.query.get("namespace").map(String::as_str);
+        let is_fit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        if named.is_some_and(|name| name.is_empty() || !name.bytes().all(is_fit)) {
+            return Err(Error::Invalid("a namespace's name has lower-case letters, digits and -".to_owned()));
+        }
+        Ok(named)
+    }
+
+    /// The name that a push or a removal is about, if the user may make it.
+    fn name_to_write(&self, image: &str) -> Result<String> {
+        let written = familiar(image).ok_or_else(no_name)?;
+        let name = self.namespace()?.map_or_else(|| written.clone(), |namespace| full_name(namespace, &written));
+        self.rights.need_to_write(&name)?;
+        familiar(&name).ok_or_else(no_name)
+    }
+
+    /// For whom a pull is, if the user may make it.
+    fn recipient(&self, name: &str) -> Result<Recipient> {
+        let (namespace, opens) = (namespace_of(name).or(self.namespace()?), self.rights.has(Right::WriteShared));
+        // Who may push shared images may pull them for any namespace, but learns nothing of its own ones.
+        let is_for_shared = opens && namespace_of(name).is_none();
+        let namespace = namespace.filter(|own| !is_for_shared || self.rights.has(Right::Use(own)));
+        self.rights.need(namespace.map_or(Right::WriteShared, Right::Use))?;
+        Ok(Recipient { namespace: namespace.map(str::to_owned), opens })
+    }
+}
+
+fn no_name() -> Error {
+    Error::Invalid("that is no image's name, such as web:1".to_owned())
+}
+
 fn rows(view: &View) -> Vec<Row> {
     let mut rows = BTreeMap::new();
     for tag in view.tags.values() {
         let machines = view.holders(&tag.digest).iter().map(|node| view.name_of(node)).collect();
         let (name, id, architectures) = (tag.name.clone(), tag.digest.clone(), tag.architectures.clone());
-        let row = Row { name, origin: "pushed".into(), id, architectures, bytes: Some(tag.bytes), machines };
+        let namespace = namespace_of(&name).map(str::to_owned);
+        let row = Row { name, namespace, origin: "pushed".into(), id, architectures, bytes: Some(tag.bytes), machines };
         rows.insert((&tag.name, &tag.digest), row);
     }
-    for named in view.peers.values().flat_map(|peer| &peer.report.named) {
+    let in_engines = view.peers.values().flat_map(|peer| &peer.report.named);
+    for named in in_engines.filter(|named| namespace_of(&named.name).is_none()) {
         let (image, program) = (&named.image, &named.image.program);
         rows.entry((&named.name, program)).or_insert_with(|| {
             let holders = view.those("", |report| report.engine_has(program) || report.stores(program));
             Row {
                 name: named.name.clone(),
+                namespace: None,
                 origin: if image.is_own { "built" } else { "pulled" }.into(),
                 id: program.clone(),
                 architectures: [image.architecture.clone()].into(),
@@ -100,51 +160,72 @@ fn rows(view: &View) -> Vec<Row> {
 
 impl Images {
     pub(super) async fn verb(self: &Arc<Self>, call: &Call, image: &str, body: Body) -> Result<Answer> {
-        let (view, method) = (self.need_view().await?, &call.method);
-        if image.is_empty() && method == Method::GET {
-            let port = self.address.get().map(|address| address.port());
-            return Ok(document(200, &json!({"images": rows(&view), "endpoint": port}), &[]));
-        }
-        let name = match familiar(image) {
-            Some(name) if method != Method::PUT || !name.contains('@') => name,
-            unfit => {
-                archive::drain(body).await;
-                let why = if unfit.is_some() {
-                    "an image is pushed under a tag"
-                } else {
-                    "that is no image's name, such as web:1"
-                };
-                return Err(Error::Invalid(why.to_owned()));
-            }
-        };
-        match method.as_str() {
-            "PUT" => {
-                let _in_use = self.in_use.read().await;
-                let root = archive::import_all(&self.store, body).await?;
-                let (tag, warning) = Box::pin(self.set_tag(name, &root, call.author.clone())).await?;
-                Ok(document(201, &json!({"digest": tag.digest, "warning": warning}), &[]))
-            }
+        match call.method.as_str() {
+            "GET" if image.is_empty() => self.list(call).await,
+            "PUT" => Box::pin(self.push(call, image, body)).await,
             "POST" => {
+                let name = familiar(image).ok_or_else(no_name)?;
+                let recipient = call.recipient(&name)?;
+                self.need_view().await?;
                 let policy = match call.query.get("policy").map(String::as_str) {
                     None | Some("Always") => PullPolicy::Always,
                     Some("IfNotPresent") => PullPolicy::IfNotPresent,
                     Some("Never") => PullPolicy::Never,
                     Some(_) => return Err(Error::Invalid("policy is Always, IfNotPresent or Never".to_owned())),
                 };
-                let wish = Wish {
-                    image: image.to_owned(),
-                    policy,
-                    logins: Pull::read(body).await?.logins,
-                    slot: String::new(),
-                };
-                Ok(respond(200, &[("content-type", "application/json".into())], self.pull_lines(wish)))
+                let logins = Pull::read(body).await?.logins;
+                let wish = Wish { image: image.to_owned(), policy, logins, slot: String::new() };
+                Ok(respond(200, &[("content-type", "application/json".into())], self.pull_lines(wish, recipient)))
             }
             "DELETE" => {
-                let removed = self.remove_tags(&name, call.author.clone()).await?;
+                let removed = self.remove_tags(&call.name_to_write(image)?, call.author.clone()).await?;
                 Ok(document(200, &json!({"removed": removed}), &[]))
             }
             _ => Ok(refusal(405, "UNSUPPORTED", "an image takes PUT, POST and DELETE")),
         }
+    }
+
+    async fn list(&self, call: &Call) -> Result<Answer> {
+        let (namespace, rights) = (call.namespace()?, &call.rights);
+        if !rights.has(Right::ReadShared) {
+            rights.need(namespace.map_or(Right::ReadShared, Right::List))?;
+        }
+        let view = self.need_view().await?;
+        // Whoever may run an image can find out whether it is there.
+        let may_use = namespace.is_some_and(|namespace| rights.has(Right::Use(namespace)));
+        let asked = call.query.get("image").filter(|_| may_use).and_then(|image| familiar(image));
+        let mut rows = rows(&view);
+        rows.retain(|row| match row.namespace.as_deref() {
+            Some(own) => rights.sees(&row.name) && namespace.is_none_or(|namespace| namespace == own),
+            None => rights.sees(&row.name) || asked.as_ref() == Some(&row.name),
+        });
+        let may_share = rights.has(Right::WriteShared);
+        let is_administrator = may_share && rights.has(Right::Use(""));
+        let mut answer = json!(Standing { has_own_images: view.has_own_images, may_use, may_share, is_administrator });
+        answer["images"] = json!(rows);
+        answer["endpoint"] = json!(self.address.get().map(|address| address.port()));
+        Ok(document(200, &answer, &[]))
+    }
+
+    async fn push(self: &Arc<Self>, call: &Call, image: &str, body: Body) -> Result<Answer> {
+        let checked = async {
+            let name = call.name_to_write(image)?;
+            if name.contains('@') {
+                return Err(Error::Invalid("an image is pushed under a tag".to_owned()));
+            }
+            check_own_tag(&*self.need_view().await?, &name).map(|()| name)
+        };
+        let name = match checked.await {
+            Ok(name) => name,
+            Err(error) => {
+                archive::drain(body).await;
+                return Err(error);
+            }
+        };
+        let _in_use = self.in_use.read().await;
+        let root = archive::import_all(&self.store, body).await?;
+        let (tag, warning) = Box::pin(self.set_tag(name, &root, call.author.clone())).await?;
+        Ok(document(201, &json!({"digest": tag.digest, "warning": warning}), &[]))
     }
 
     /// The paths that an image of the engine declares as `VOLUME`.
@@ -154,18 +235,20 @@ impl Images {
     }
 
     /// The pull goes on if its reader leaves.
-    fn pull_lines(self: &Arc<Self>, wish: Wish) -> Body {
-        let image = wish.image.clone();
-        let images = self.clone();
-        let pull = tokio::spawn(async move { images.ensure(&wish).await });
-        let lines = stream::unfold(Some((self.clone(), image, pull)), |state| async move {
-            let (images, image, mut pull) = state?;
+    fn pull_lines(self: &Arc<Self>, wish: Wish, recipient: Recipient) -> Body {
+        let (images, image, namespace) = (self.clone(), wish.image.clone(), recipient.namespace.clone());
+        let pull = tokio::spawn(async move { images.ensure_for(&wish, &recipient).await });
+        let lines = stream::unfold(Some((self.clone(), image, namespace, pull)), |state| async move {
+            let (images, image, namespace, mut pull) = state?;
             let ended = tokio::time::timeout(TELL_EVERY, &mut pull).await;
             let line = match &ended {
                 Err(_) => json!({"progress": images.progress().get(&image)}),
                 Ok(Ok(Some(Ok(got)))) => {
                     let current = images.view().await.zip(familiar(&image));
-                    let program = current.and_then(|(view, name)| view.current_program(&name));
+                    let program = current.and_then(|(view, name)| {
+                        let own = namespace.as_deref().map(|namespace| full_name(namespace, &name));
+                        view.current_program(&own.filter(|own| tag_of(&view, own).is_some()).unwrap_or(name))
+                    });
                     let fetched = got.id.as_deref().and_then(|id| images.listed_as(id)).map(|(_, program)| program);
                     let volumes = images.volumes_of(got.id.as_deref());
                     json!({"done": true, "volumes": volumes, "program": program, "fetched": fetched})
@@ -174,7 +257,7 @@ impl Images {
                 Ok(_) => json!({"error": "this node is stopping"}),
             };
             let line = Ok::<Bytes, io::Error>(format!("{line}\n").into());
-            Some((line, ended.is_err().then_some((images, image, pull))))
+            Some((line, ended.is_err().then_some((images, image, namespace, pull))))
         });
         lines.boxed()
     }

@@ -16,7 +16,7 @@ impl Job<'_> {
     pub(super) async fn record(&mut self, image: &Image) -> Result<bool> {
         let images = self.images;
         // What somebody has built here keeps its name, also if that was during the download. Pods start from the id.
-        self.here = images.look_up(&self.wish.image, &self.name).await?;
+        self.here = images.look_up(&self.image, &self.name).await?;
         let is_built_here = self.local().is_some_and(|local| local.is_own && !self.has_fetched(&local));
         {
             let mut kept = lock(&images.kept);
@@ -34,7 +34,7 @@ impl Job<'_> {
         images.list_engine().await?;
         let programs = programs(&lock(&images.listed));
         images.sync_sources(engine, &programs).await;
-        self.here = images.look_up(&self.wish.image, &self.name).await?;
+        self.here = images.look_up(&self.image, &self.name).await?;
         Ok(())
     }
 

@@ -6,14 +6,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use skein_model::runtime::PullPolicy;
 use skein_model::runtime::reference::image_owner;
+use skein_values::image::namespace_of;
 use tokio::time::timeout;
 
 use super::Job;
 use crate::choice::{self, Candidate};
 use crate::install::foreign;
-use crate::oci::{Digest, architecture_of, program_of};
+use crate::oci::{Digest, architecture_of, health_of, program_of};
 use crate::peers::{QUESTION_LIMIT, Request};
 use crate::report::{Image, Pin, Report, Tag, View};
+use crate::scope::not_yours;
 use crate::service::{lock, now_ms};
 use crate::{Earlier, Error, Notice, Result};
 
@@ -29,7 +31,8 @@ impl Job<'_> {
         let is_always = self.wish.policy == PullPolicy::Always;
         let Some(owner) = owner else {
             // A bare pod has no others to agree with, and its pin is never kept.
-            let image = match Box::pin(self.asked_image()).await.or_else(|| self.local().filter(|_| !is_always)) {
+            let takes_local = !is_always && namespace_of(&self.name).is_none();
+            let image = match Box::pin(self.asked_image()).await.or_else(|| self.local().filter(|_| takes_local)) {
                 Some(local) => local,
                 None => Box::pin(self.resolve()).await?,
             };
@@ -84,7 +87,7 @@ impl Job<'_> {
             (None, None) => Box::pin(self.resolve()).await?,
         };
         let pin = self.pin(owner, image, renewed_ms);
-        if self.in_engine(&pin.image.program).is_some() {
+        if self.in_engine(&pin.image).is_some() {
             return Ok(pin);
         }
         Ok(self.images.agree(&self.origin.view, pin).await)
@@ -100,12 +103,12 @@ impl Job<'_> {
 
     /// If nobody on this side of a partition has the pinned image, this node's own of that name stands in, with a warning.
     async fn within_reach(&mut self, pin: Pin) -> Pin {
-        if self.in_engine(&pin.image.program).is_some() || self.origin.view.can_get(&pin.image) {
+        if self.in_engine(&pin.image).is_some() || self.origin.view.can_get(&pin.image) {
             return pin;
         }
         self.ask_peers(QUESTION_LIMIT).await;
         let Some(local) = self.local().filter(|_| !self.origin.view.can_get(&pin.image)) else { return pin };
-        let (name, pinned, own) = (&self.name, pin.image.program.short(), local.program.short());
+        let (name, pinned, own) = (&self.wish.image, pin.image.program.short(), local.program.short());
         self.warn(format!(
             "No machine that is up has {pinned}, to which image \"{name}\" is bound; this node's {own} is used"
         ))
@@ -119,6 +122,10 @@ impl Job<'_> {
 
     /// What the name stands for now.
     async fn resolve(&mut self) -> Result<Image> {
+        if namespace_of(&self.name).is_some() {
+            let tag = choice::tag_of(&self.origin.view, &self.name).ok_or_else(|| not_yours(&self.wish.image))?;
+            return Box::pin(self.pushed_image(tag)).await;
+        }
         let is_pushed = choice::tag_of(&self.origin.view, &self.name).is_some();
         if self.wish.policy == PullPolicy::Always && !is_pushed {
             return Box::pin(self.resolve_anew()).await;
@@ -202,7 +209,14 @@ impl Job<'_> {
     async fn image_at(&self, root: &Digest) -> Result<Image> {
         let (_, config) = self.images.describe(&self.origin, &self.name, root, &self.origin.view.architecture).await?;
         let (program, architecture) = (program_of(&config), architecture_of(&config));
-        Ok(Image { program, architecture, is_own: false, since_ms: 0, root: Some(root.clone()) })
+        Ok(Image {
+            program,
+            architecture,
+            is_own: false,
+            since_ms: 0,
+            root: Some(root.clone()),
+            health: Some(health_of(&config)),
+        })
     }
 
     /// Whether the registry has the image, but not for this node. An engine would pull it all the same.

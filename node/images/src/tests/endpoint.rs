@@ -6,8 +6,18 @@ use super::*;
 use crate::{Error, VERBS_PATH};
 
 pub(super) async fn call(node: &Node, method: &str, path: &str, bytes: &[u8]) -> (u16, HeaderMap, Vec<u8>) {
+    call_with(Rights::of(|_| true), node, method, path, bytes).await
+}
+
+pub(super) async fn call_with(
+    rights: Rights,
+    node: &Node,
+    method: &str,
+    path: &str,
+    bytes: &[u8],
+) -> (u16, HeaderMap, Vec<u8>) {
     let request = Request::builder().method(method).uri(path).body(body(bytes.to_vec())).unwrap();
-    let (head, answer) = node.images.clone().answer(request).await.into_parts();
+    let (head, answer) = node.images.clone().answer(request, rights).await.into_parts();
     let parts: Vec<Bytes> = answer.try_collect().await.unwrap();
     (head.status.as_u16(), head.headers, parts.concat())
 }

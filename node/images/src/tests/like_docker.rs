@@ -216,7 +216,8 @@ async fn an_upload_is_read_to_its_end_before_it_is_refused_in_words() {
             Ok(part)
         });
         let request = Request::put(format!("{VERBS_PATH}/{name}")).body(noise.boxed()).unwrap();
-        let answer: Vec<Bytes> = node.images.clone().answer(request).await.into_body().try_collect().await.unwrap();
+        let answer: Vec<Bytes> =
+            node.images.clone().answer(request, Rights::of(|_| true)).await.into_body().try_collect().await.unwrap();
         assert!(String::from_utf8(answer.concat()).unwrap().contains(refusal), "{name}");
         assert_eq!(read.load(Ordering::Relaxed), 100);
     }

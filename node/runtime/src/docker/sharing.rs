@@ -48,8 +48,10 @@ impl DockerEngine {
             None => return None,
         };
         match ensured {
-            Ok(Ensured { id: Some(id), is_new: true, .. }) => self.images.pulled(&id, &image::full(image)),
-            Ok(Ensured { id: Some(id), is_newly_named: true, .. }) => self.images.named(&id, &image::full(image)),
+            Ok(Ensured { id: Some(id), image, is_new: true, .. }) => self.images.pulled(&id, &image::full(&image)),
+            Ok(Ensured { id: Some(id), image, is_newly_named: true, .. }) => {
+                self.images.named(&id, &image::full(&image));
+            }
             Ok(Ensured { id: Some(id), .. }) => self.images.used(&id),
             Ok(Ensured { id: None, .. }) => {}
             Err(error) => {

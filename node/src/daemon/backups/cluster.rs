@@ -35,6 +35,7 @@ use skein_model::objects::volume_claim::Flag;
 use skein_model::release::THIRD_RELEASE;
 use skein_model::runtime::reference::familiar;
 use skein_runtime::volumes::markers::{self, Presence};
+use skein_values::image::OWN_TAGS;
 
 use super::{Backups, adoption, schedule, writes};
 use crate::daemon::images;
@@ -114,7 +115,8 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
                 continue;
             }
             // A tag is saved with its image. Alone it would lead nowhere, and replace those that were pushed since.
-            if *resource == CONFIG_MAPS && namespace == images::NAMESPACE && name == images::TAGS {
+            let has_tags = (namespace == images::NAMESPACE && name == images::TAGS) || name == OWN_TAGS;
+            if *resource == CONFIG_MAPS && has_tags {
                 continue;
             }
             if !store.is_complete(object) {

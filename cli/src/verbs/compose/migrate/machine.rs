@@ -220,8 +220,7 @@ pub(super) async fn await_images(client: &Client, project: &Project, machine: &s
     let used: BTreeSet<String> = project.services().iter().map(|service| familiar(&project.image(service))).collect();
     let begun = Instant::now();
     loop {
-        let rows = serde_json::from_value::<Vec<skein_images::Row>>(overview(client).await?["images"].take());
-        let mut rows = rows.map_err(ClientError::OtherVersion)?;
+        let mut rows = overview(client, &project.namespace(), None).await?.images;
         rows.retain(|row| used.contains(&row.name) && row.origin != "pulled" && row.machines.iter().eq([machine]));
         let Some(row) = rows.first() else { return Ok(()) };
         if begun.elapsed() > IMAGES_TIMEOUT {

@@ -182,7 +182,8 @@ impl Undo {
 
     /// A tag that leads to nothing would keep pods from starting.
     async fn check_tags(&self, step: &Step) -> Result<(), String> {
-        let Some(images) = self.shell.backend.images().filter(|_| step.name.is_image_tags()) else { return Ok(()) };
+        let has_tags = step.name.is_image_tags() || step.name.is_own_image_tags();
+        let Some(images) = self.shell.backend.images().filter(|_| has_tags) else { return Ok(()) };
         let returning = step.wanted.iter().filter(|(path, value)| step.found.get(*path) != Some(value));
         // What somebody else has put into the ConfigMap is no tag.
         let tags: Vec<Tag> = returning.filter_map(|(_, value)| serde_json::from_str(value.as_str()?).ok()).collect();
