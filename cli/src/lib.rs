@@ -5,21 +5,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use skein_client::{client, failure, kinds, progress, screen, table, units};
 use skein_node::daemon::network::{PROCESS_COMMAND, run_process};
 
 mod args;
-mod client;
 mod demo;
-mod failure;
 pub mod injected;
-mod kinds;
 mod logging;
-mod progress;
-mod screen;
 mod settings;
-mod table;
-mod ui;
-mod units;
 mod verbs;
 
 use failure::Failure;
@@ -58,7 +51,9 @@ pub fn main() -> ExitCode {
     }
     let args = match args::Args::try_parse() {
         Ok(args) => args,
-        Err(error) => return verbs::kubectls(&error).map_or_else(|| error.exit(), |failure| failure.tell()),
+        Err(error) => {
+            return skein_client::verbs::kubectls(&error).map_or_else(|| error.exit(), |failure| failure.tell());
+        }
     };
     // To the user a panic is an ordinary failure; the hook has already printed it in one line.
     let outcome = std::panic::catch_unwind(move || verbs::run(args));

@@ -6,6 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum as _;
+pub(crate) use skein_client::failure::failure;
+pub(crate) use skein_client::local_node::{ROOT_DATA_DIR, data_dir};
 use skein_node::daemon::{DaemonConfig, DeviceSettings, PodRange};
 use skein_pki::seal::Opener;
 use toml::{Table, Value};
@@ -17,8 +19,6 @@ use crate::units;
 /// The default ports.
 const PEER_PORT: u16 = 7311;
 const API_PORT: u16 = 7443;
-/// The default data directory for root.
-pub(crate) const ROOT_DATA_DIR: &str = "/var/lib/skein";
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
 /// The keys allowed in the file.
@@ -36,26 +36,6 @@ pub(crate) struct Settings {
     pub(crate) daemon: DaemonConfig,
     /// The log filter, if one was asked for.
     pub(crate) log: Option<String>,
-}
-
-/// The data directory: as asked for, or where this user's data belongs.
-///
-/// # Errors
-/// When nothing was asked for and the user has no home.
-pub(crate) fn data_dir(asked: Option<PathBuf>) -> Result<PathBuf, Failure> {
-    let dir = match asked {
-        Some(dir) => dir,
-        None => {
-            let env = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-            let root = nix::unistd::geteuid().is_root();
-            usual_data_dir(root, env("XDG_DATA_HOME"), env("HOME")).ok_or_else(|| {
-                Failure::usage("there is no home directory to keep the node in")
-                    .next("choose a directory with --data-dir DIR")
-            })?
-        }
-    };
-    // The daemon's children have other working directories.
-    std::path::absolute(&dir).map_err(|error| Failure::usage(format!("data directory {}: {error}", dir.display())))
 }
 
 /// Puts the settings together.
@@ -101,15 +81,6 @@ pub(crate) fn opener_of(flags: &OpenerFlags, config: Option<&Path>, data_dir: &P
     match opener(flags, &OpenerVars::read(), &file)? {
         Some(opener) => Ok(opener),
         None => Opener::beside(data_dir).map_err(|error| failure(&error)),
-    }
-}
-
-/// Converts a skein-node error of the form "problem; next step".
-pub(crate) fn failure(error: &dyn std::error::Error) -> Failure {
-    let text = error.to_string();
-    match text.rsplit_once("; ") {
-        Some((what, next)) => Failure::new(what).next(next),
-        None => Failure::new(text),
     }
 }
 
@@ -165,15 +136,6 @@ fn opener(flags: &OpenerFlags, vars: &OpenerVars, file: &FileSettings) -> Result
         return opener.map(Some).map_err(|error| failure(&error));
     }
     Ok(None)
-}
-
-fn usual_data_dir(root: bool, xdg: Option<PathBuf>, home: Option<PathBuf>) -> Option<PathBuf> {
-    if root {
-        return Some(PathBuf::from(ROOT_DATA_DIR));
-    }
-    // The XDG specification treats a relative path as unset.
-    let base = xdg.filter(|path| path.is_absolute()).or_else(|| Some(home?.join(".local/share")));
-    base.map(|base| base.join("skein"))
 }
 
 fn read_file(config: Option<&Path>, data_dir: &Path) -> Result<FileSettings, Failure> {
@@ -390,14 +352,5 @@ mod tests {
             let description = read(text).unwrap_err().to_string();
             assert!(description.starts_with(wanted), "{description}");
         }
-    }
-
-    #[test]
-    fn a_user_s_data_is_where_users_data_belong() {
-        let path = |text: &str| Some(PathBuf::from(text));
-        assert_eq!(usual_data_dir(true, path("/x"), path("/root")), path("/var/lib/skein"));
-        assert_eq!(usual_data_dir(false, path("/x"), path("/home/a")), path("/x/skein"));
-        assert_eq!(usual_data_dir(false, path("x"), path("/home/a")), path("/home/a/.local/share/skein"));
-        assert_eq!(usual_data_dir(false, None, None), None);
     }
 }

@@ -31,6 +31,26 @@ fn the_daemon_is_where_the_io_is() -> Outcome<()> {
 }
 
 #[test]
+fn the_client_holds_nothing_of_the_daemon() -> Outcome<()> {
+    const OF_A_NODE: [&str; 10] = [
+        "skein-api",
+        "skein-node",
+        "skein-runtime",
+        "skein-images",
+        "skein-kernel",
+        "skein-network",
+        "skein-pki",
+        "libp2p",
+        "bollard",
+        "rustls-platform-verifier",
+    ];
+    let names = tree("skein-client")?;
+    ensure(names.iter().any(|name| name == "skein-compose"), || "the tree is empty".to_owned())?;
+    let found: Vec<&str> = OF_A_NODE.into_iter().filter(|name| names.iter().any(|found| found == name)).collect();
+    ensure(found.is_empty(), || format!("skein-client holds {}", found.join(", ")))
+}
+
+#[test]
 fn skein_is_never_built_with_deliberate_bugs_unless_they_are_asked_for() -> Outcome<()> {
     // Each crate with the features that it is built with.
     let with_features = ["--edges", "normal", "--format", "{p} {f}", "--package"];

@@ -73,6 +73,16 @@ mod tests {
     }
 
     #[test]
+    fn the_client_alone_knows_which_verbs_it_lacks() {
+        let own = skein_client::args::ClientVerb::augment_subcommands(Command::new("skein"));
+        let all = GROUPS.iter().flat_map(|(_, names)| *names).copied();
+        let mut others: Vec<&str> =
+            all.filter(|name| own.find_subcommand(name).is_none() && *name != "completion").collect();
+        others.sort_unstable();
+        assert_eq!(others, skein_client::alone::NODE_VERBS);
+    }
+
+    #[test]
     fn listing_and_removing_have_the_same_names_under_every_noun() {
         let command = Args::command();
         let mut checked = 0;

@@ -21,10 +21,9 @@ use crate::{progress, settings, units};
 /// The shortest interval of a schedule.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 
-impl From<skein_backup::Error> for Failure {
-    fn from(error: skein_backup::Error) -> Self {
-        settings::failure(&error)
-    }
+#[expect(clippy::needless_pass_by_value, reason = "it is given to map_err")]
+pub(super) fn failed(error: skein_backup::Error) -> Failure {
+    settings::failure(&error)
 }
 
 /// Runs `backup` or one of its subcommands.
@@ -62,10 +61,10 @@ async fn back_up(client: &Client, flags: BackupFlags) -> Result<(), Failure> {
             // Without a daemon, no repository should be made.
             ask::<Option<Schedule>>(client, &Request::Schedule).await?;
             let passphrase = passphrase::read(&flags.passphrase, true)?;
-            if Repository::initialize(&location, &passphrase).await? {
+            if Repository::initialize(&location, &passphrase).await.map_err(failed)? {
                 print(&format!("{location} is a new repository; without its passphrase nothing can be restored\n"))?;
             }
-            let key = Repository::unlock(&location, &passphrase).await?.1.writer();
+            let key = Repository::unlock(&location, &passphrase).await.map_err(failed)?.1.writer();
             let volumes = (flags.no_volumes || !flags.volumes.is_empty()).then_some(flags.volumes);
             let options = Options {
                 volumes,
@@ -91,11 +90,11 @@ async fn list(client: &Client, source: &SourceFlags, output: &Output) -> Result<
         if !output.is_json() {
             print(&format!("every {every} to {location}, keeping {keep}\n"))?;
         }
-        Repository::open(&location, key).await?
+        Repository::open(&location, key).await.map_err(failed)?
     };
     let mut table = Table::new(&["NAME", "AGE", "OBJECTS", "VOLUMES", "SIZE", "SENT"]);
     let mut items = Vec::new();
-    for name in repository.names().await? {
+    for name in repository.names().await.map_err(failed)? {
         match repository.summary(&name).await {
             Ok(of) => {
                 items.push(json!({
@@ -112,7 +111,7 @@ async fn list(client: &Client, source: &SourceFlags, output: &Output) -> Result<
             }
             // It was deleted meanwhile.
             Err(skein_backup::Error::Missing(_)) => {}
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(failed(error)),
         }
     }
     if output.is_json() { print_items(&items) } else { print(&(table.lines().join("\n") + "\n")) }
@@ -120,7 +119,9 @@ async fn list(client: &Client, source: &SourceFlags, output: &Output) -> Result<
 
 async fn check(client: &Client, source: &SourceFlags, name: Option<&str>) -> Result<(), Failure> {
     let (_, repository, secret) = unlock(client, source).await?;
-    let checked = progress::during("reading every part", skein_backup::check(&repository, &secret, name)).await?;
+    let checked = progress::during("reading every part", skein_backup::check(&repository, &secret, name))
+        .await
+        .map_err(failed)?;
     let mut left_out_before: &[String] = &[];
     for backup in &checked {
         let verdict = if backup.problems.is_empty() { "intact" } else { "broken" };
@@ -146,9 +147,9 @@ async fn delete(client: &Client, source: &SourceFlags, name: &str, is_confirmed:
         unlock(client, source).await?.1
     } else {
         let Schedule { location, key, .. } = schedule(client, "--from").await?;
-        Repository::open(&location, key).await?
+        Repository::open(&location, key).await.map_err(failed)?
     };
-    progress::during("deleting", skein_backup::delete(&repository, name, is_confirmed)).await?;
+    progress::during("deleting", skein_backup::delete(&repository, name, is_confirmed)).await.map_err(failed)?;
     print(&format!("backup {name} is deleted\n"))
 }
 
@@ -175,12 +176,13 @@ pub(super) async fn unlock(
         Some(from) => location(from)?,
         None => schedule(client, "--from").await?.location,
     };
-    let (repository, secret) = Repository::unlock(&location, &passphrase::read(&source.passphrase, false)?).await?;
+    let (repository, secret) =
+        Repository::unlock(&location, &passphrase::read(&source.passphrase, false)?).await.map_err(failed)?;
     Ok((location, repository, secret))
 }
 
 fn location(text: &str) -> Result<Location, Failure> {
-    Ok(Location::parse(text, |name| std::env::var(name).ok())?)
+    Location::parse(text, |name| std::env::var(name).ok()).map_err(failed)
 }
 
 /// The schedule, in place of a missing flag. Its folder must be on this node.
@@ -208,7 +210,7 @@ pub(super) async fn ask<T: DeserializeOwned>(client: &Client, request: &Request)
         match serde_json::from_value(line).map_err(ClientError::OtherVersion)? {
             Progress::Line(line) => print(&format!("{line}\n"))?,
             Progress::Done(result) => return Ok(serde_json::from_value(result).map_err(ClientError::OtherVersion)?),
-            Progress::Failed(why) => return Err(skein_backup::Error::Other(why).into()),
+            Progress::Failed(why) => return Err(failed(skein_backup::Error::Other(why))),
         }
     }
     Err(ClientError::Broken("it stopped before the end".to_owned()).into())

@@ -53,18 +53,19 @@ async fn wait(client: &Client, number: &str, uses: u32, screen: &mut Screen) -> 
     let (mut came, mut tries_left) = (0, None);
     loop {
         let mut answer = client.get(&format!("/skein/v1/invitations?number={number}")).await?;
-        let standing: Option<InvitationStatus> = read(answer["invitation"].take())?;
+        let permissions: Option<InvitationStatus> = read(answer["invitation"].take())?;
         let forgotten = "the daemon was restarted and has forgotten the code";
-        let standing = standing.ok_or_else(|| Failure::new(forgotten).next("skein invite makes a new one"))?;
-        for joiner in standing.came.iter().skip(came) {
-            screen.print_lines([format!("{joiner} has shown the code and comes in as {}", standing.role)])?;
+        let permissions = permissions.ok_or_else(|| Failure::new(forgotten).next("skein invite makes a new one"))?;
+        for joiner in permissions.came.iter().skip(came) {
+            screen.print_lines([format!("{joiner} has shown the code and comes in as {}", permissions.role)])?;
         }
-        came = standing.came.len();
-        if standing.tries_left < *tries_left.get_or_insert(standing.tries_left) && standing.over.is_none() {
-            screen.print_lines([format!("a wrong code was tried; {} more end the invitation", standing.tries_left)])?;
+        came = permissions.came.len();
+        if permissions.tries_left < *tries_left.get_or_insert(permissions.tries_left) && permissions.over.is_none() {
+            screen
+                .print_lines([format!("a wrong code was tried; {} more end the invitation", permissions.tries_left)])?;
         }
-        tries_left = Some(standing.tries_left);
-        match standing.over {
+        tries_left = Some(permissions.tries_left);
+        match permissions.over {
             Some(EndReason::UsedUp) => return Ok(()),
             _ if came >= uses as usize => return Ok(()),
             Some(EndReason::Expired) => {

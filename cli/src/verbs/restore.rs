@@ -8,7 +8,7 @@ use skein_backup::Restore;
 use skein_node::daemon::backups::{Request, RestoreRequest};
 use skein_node::daemon::{belongs_to_a_cluster, is_running};
 
-use super::backup::{ask, contents, unlock};
+use super::backup::{ask, contents, failed, unlock};
 use super::daemon;
 use crate::args::backup::RestoreFlags;
 use crate::client::Client;
@@ -39,14 +39,16 @@ pub(crate) async fn run(flags: RestoreFlags, data_dir: PathBuf) -> Result<(), Fa
 async fn found(flags: RestoreFlags, data_dir: PathBuf) -> Result<(), Failure> {
     let mut settings = settings::resolve(flags.daemon, data_dir.clone())?;
     let (_, repository, secret) = unlock(&Client::of(&data_dir), &flags.source).await?;
-    let mut restore =
-        Restore::open(repository, secret, flags.backup.as_deref()).await?.allowing_empty(flags.allow_empty);
+    let mut restore = Restore::open(repository, secret, flags.backup.as_deref())
+        .await
+        .map_err(failed)?
+        .allowing_empty(flags.allow_empty);
     let (summary, dir) = (restore.summary(), data_dir.display());
     print(&format!("create  a cluster in {dir} from backup {}: {}\n", summary.name, contents(summary)))?;
     if !flags.yes {
         return Err(unconfirmed());
     }
-    progress::during("checking the backup", restore.verify()).await?;
+    progress::during("checking the backup", restore.verify()).await.map_err(failed)?;
     // In the same range, Services keep their addresses.
     let range = restore.state().pod_range.as_ref().and_then(|range| range.parse().ok());
     settings.daemon.pod_range = settings.daemon.pod_range.or(range);

@@ -24,7 +24,8 @@ pub use skein_model::request::TokenRole;
 use skein_model::request::{WriteError, WriteReply, WriteRequest};
 pub use skein_streams::{Duplex, PeerStream};
 use skein_web::status::drill::Forecast;
-use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue, Place, SiteFacts};
+use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue, SiteFacts};
+pub use skein_wire::{LeaderInfo, PeerInfo};
 use tokio::sync::broadcast;
 
 use crate::invitation::InvitationStatus;
@@ -67,32 +68,6 @@ pub struct Rotated {
     pub warnings: Vec<String>,
 }
 
-/// A peer as `skein peers` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerInfo {
-    /// Its name.
-    pub name: String,
-    /// Its node id.
-    pub id: String,
-    /// The address that it is reached at; empty when none is known.
-    pub address: String,
-    /// All its addresses, of which this node may reach only some.
-    #[serde(default)]
-    pub addresses: Vec<String>,
-    /// `alive`, `down`, `asleep`, `left`, `removed`, `unvouched`, or `refused`: temporarily ignored after repeated protocol
-    /// violations.
-    pub state: String,
-    /// Whether it leads now.
-    pub leader: bool,
-    /// Its daemon's version; empty when it did not report one yet.
-    pub version: String,
-    /// `member` or `observer`.
-    pub role: String,
-    /// Its site, and the way there.
-    #[serde(flatten)]
-    pub place: Place,
-}
-
 /// Options for a new token or invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenOptions {
@@ -121,21 +96,6 @@ pub struct TokenInfo {
     pub uses: i64,
     /// Seconds until it expires; negative once it has.
     pub seconds_left: i64,
-}
-
-/// The leader as `skein leader` shows it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct LeaderInfo {
-    /// Its name.
-    pub name: String,
-    /// Its node id.
-    pub id: String,
-    /// The term it leads in.
-    pub term: u64,
-    /// Whether more than half of the voters back it.
-    pub quorate: bool,
-    /// How long it still leads, in seconds.
-    pub tenure_ends_in_seconds: f64,
 }
 
 /// What `/skein/v1/status` needs beyond objects.

@@ -18,14 +18,13 @@ use skein_kube::authorize::{User, account_of};
 use skein_kube::resource::{DEPLOYMENTS, PODS};
 use skein_kube::status::Status;
 use skein_pki::token::{API_AUDIENCE, Claims};
+pub use skein_wire::images::LOGIN_PATH;
 
 use crate::access::credential::Credential;
 use crate::access::{self, Caller, authenticate};
 use crate::answer::{Answer, json_answer};
 use crate::shell::{Shell, now_ms};
 
-/// A POST to it answers with a `token` for the registry alone.
-pub const LOGIN_PATH: &str = "/v2/_skein/login";
 /// The audience of such a token, and its longest life in seconds.
 const AUDIENCE: &str = "skein-registry";
 const LOGIN_SECONDS: u64 = 90 * 24 * 3600;

@@ -22,6 +22,7 @@ pub use skein_limits::connections::CONNECTIONS_LIMIT;
 use skein_limits::connections::{ConnectionLimits, ConnectionPermit};
 use skein_pki::ServerIdentity;
 use skein_pki::client::{ClientCertificate, Subject};
+pub use skein_wire::SOCKET_FILE;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -35,8 +36,6 @@ use super::shell::{Origin, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, WriteTimeout};
 use super::{custom, events, services, token_secrets};
 
-/// The Unix socket's name in the data directory.
-pub const SOCKET_FILE: &str = "skein.sock";
 /// Where the socket is made. The path of a socket must be short: this one is no longer than that of the socket itself.
 const MAKING_DIRECTORY: &str = ".making";
 /// How many requests one HTTP/2 connection may have open at once. A client's watches share one connection.

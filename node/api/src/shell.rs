@@ -22,6 +22,7 @@ use skein_limits::streams::{QuotaPermit, UserQuotas};
 use skein_model::request::LOST_STATE;
 use skein_pki::ServerIdentity;
 use skein_pki::client::ClientCertificate;
+pub use skein_wire::BODY_LIMIT;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -48,8 +49,6 @@ use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
 use super::{admin, admit, health, history, page, paths, proxy, registry, routes};
 use crate::metrics::Metrics;
 
-/// The largest request body, in bytes: as much as Kubernetes takes.
-pub const BODY_LIMIT: usize = 3 << 20;
 /// How long a request may take until the response headers. Watches and logs go on after that.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(60);
 /// A request with a longer body is handled on a thread of its own.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use serde::{Deserialize, Serialize};
 use skein_kube::status::Status;
+pub use skein_wire::sync::{MAX_TIMEOUT_SECONDS, MemberSync, Synced};
 use tokio::sync::Semaphore;
 
 use crate::answer::{Answer, json_answer};
@@ -12,33 +12,8 @@ use crate::overview;
 use crate::query::Query;
 use crate::shell::{Call, Shell};
 
-/// The longest and the default wait of one request, in seconds. A client that wants to wait longer asks again.
-pub const MAX_TIMEOUT_SECONDS: u64 = 30;
 /// How many requests may wait at once; further ones are refused. Each makes work for all members.
 const MAX_WAITING: usize = 8;
-
-/// The response.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Synced {
-    /// Whether all members have everything.
-    pub synced: bool,
-    /// All members, by name.
-    pub members: Vec<MemberSync>,
-}
-
-/// How far one member is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberSync {
-    /// Its name.
-    pub name: String,
-    /// Whether its disk has everything.
-    pub synced: bool,
-    /// How many changes it lacks, if that is known; those of one object count once. Of a member that could not be asked, how many
-    /// objects have changed since it was last heard.
-    pub lacks: Option<usize>,
-    /// Why it could not be asked.
-    pub problem: Option<String>,
-}
 
 /// Answers those who may see the status.
 pub(crate) async fn serve(shell: &Shell, call: &Call) -> Result<Answer, Status> {

@@ -16,11 +16,12 @@ use crate::cluster::{Cluster, Form, Report, State, Volume};
 use crate::error::{Error, Result, blocking};
 use crate::keys::{ChunkId, random};
 use crate::lock::{Lock, Purpose};
-use crate::manifest::{Manifest, Notes, SavedImage, SavedVolume, Summary, name_after, size};
+use crate::manifest::{Manifest, Notes, SavedImage, SavedVolume, Summary, name_after};
 use crate::objects::{CLAIM, Object, drop_ended_jobs};
 use crate::omitted;
 use crate::repository::{CHUNKS_AT_ONCE, Repository};
 use crate::retention::{Doomed, prune};
+use crate::size;
 use crate::transfer::Reader;
 
 /// How often to try for snapshots of one instant, and the pause between tries. After that each is of its own instant.

@@ -150,16 +150,6 @@ pub(crate) fn name_after(names: &[String], now_ms: u64) -> String {
     name_at(last_ms.map_or(now_ms, |last_ms| now_ms.max(last_ms + 1)))
 }
 
-/// A number of bytes for people, such as `1.5 MiB`.
-#[must_use]
-pub fn size(bytes: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
-        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
-        None => format!("{bytes} B"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,7 +157,7 @@ mod tests {
     #[test]
     fn names_show_their_time_and_sizes_their_unit() {
         assert_eq!(name_at(1_704_067_261_007), "20240101-000101-007");
-        assert_eq!([size(0), size(1023), size(3 << 19)], ["0 B", "1023 B", "1.5 MiB"]);
+        assert_eq!([0, 1023, 3 << 19].map(crate::size), ["0 B", "1023 B", "1.5 MiB"]);
     }
 
     #[test]

@@ -149,7 +149,9 @@ impl Canonical<'_> {
                 let mode = value.as_u64().or_else(|| u64::from_str_radix(text.trim_start_matches("0o"), 8).ok());
                 mode.map(|mode| format!("0{mode:o}").into())
             }
-            Shape::Target if text.starts_with('/') => Some(join(Path::new("/"), &text).to_string_lossy().into()),
+            Shape::Target if text.starts_with('/') => {
+                Some(crate::files::with_slashes(&join(Path::new("/"), &text)).into())
+            }
             Shape::Target => Some(text.as_str().into()),
             Shape::Context if is_remote(&text) => Some(text.as_str().into()),
             Shape::Path | Shape::Context => return self.absolute(&text),
@@ -162,9 +164,9 @@ impl Canonical<'_> {
         let path = match path.strip_prefix('~') {
             Some(rest) => {
                 let folder = self.user_folder.ok_or("~ needs the variable HOME; set it, or write the whole path")?;
-                join(Path::new(folder), rest.trim_start_matches('/'))
+                join(Path::new(folder), rest.trim_start_matches(std::path::is_separator))
             }
-            None if path.starts_with('/') => path.into(),
+            None if path.starts_with('/') || crate::files::has_drive(path) => path.into(),
             None => join(self.folder, path),
         };
         Ok(path.to_string_lossy().into())

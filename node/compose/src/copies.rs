@@ -87,7 +87,9 @@ pub(crate) fn read_all(files: &dyn Files, source: &Path, mut room: usize) -> Opt
             // A copy belongs to root.
             Entry::File { mode, bytes } if mode & 0o004 != 0 => {
                 room = room.checked_sub(usize::try_from(bytes).ok()?)?;
-                let inner = path.strip_prefix(source).ok()?.to_str()?.to_owned();
+                let inner = crate::files::with_slashes(
+                    path.strip_prefix(source).ok().filter(|inner| inner.to_str().is_some())?,
+                );
                 all.push(Content { inner, mode: mode & 0o777, bytes: files.read(&path).ok()? });
             }
             Entry::Folder => open.extend(files.list(&path).ok().filter(|inner| !inner.is_empty())?),

@@ -69,6 +69,16 @@ pub fn join(folder: &Path, path: impl AsRef<Path>) -> PathBuf {
     clean
 }
 
+/// Whether a path begins as those of Windows do, with a letter and a colon.
+pub(crate) fn has_drive(path: &str) -> bool {
+    matches!(path.as_bytes(), [letter, b':', b'/' | b'\\', ..] if letter.is_ascii_alphabetic())
+}
+
+/// A path as a container or a machine of the cluster reads it: with slashes, whatever this computer separates by.
+pub(crate) fn with_slashes(path: &Path) -> String {
+    path.to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/")
+}
+
 /// The folder that a file is in.
 pub(crate) fn folder_of(file: &Path) -> &Path {
     file.parent().unwrap_or(file)

@@ -143,7 +143,8 @@ impl<'a> Loader<'a> {
         let paths = match variables.get("COMPOSE_FILE").filter(|list| !list.is_empty()) {
             _ if !named.is_empty() => named,
             Some(list) => {
-                let separator = variables.get("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
+                let usual = if cfg!(windows) { ";" } else { ":" };
+                let separator = variables.get("COMPOSE_PATH_SEPARATOR").map_or(usual, String::as_str);
                 list.split(separator).map(|path| join(current, path)).collect()
             }
             None => self.find(&first_folder)?,
@@ -267,7 +268,8 @@ impl<'a> Loader<'a> {
 
     fn long_form(&mut self, mut document: Node, folder: &Path, variables: &Variables) -> Option<Node> {
         self.interpolate(&mut document, "", variables);
-        let user_folder = self.options.shell.get("HOME").map(String::as_str);
+        let user_folder =
+            ["HOME", "USERPROFILE"].into_iter().find_map(|name| self.options.shell.get(name)).map(String::as_str);
         Canonical { folder, user_folder, report: &mut self.report, ranged: &mut self.ranged }.node(document, &FILE, "")
     }
 

@@ -5,6 +5,8 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
+use crate::files::has_drive;
+
 /// A long form, or what is wrong.
 pub(crate) type Long = Result<Value, String>;
 
@@ -46,7 +48,12 @@ pub(crate) fn ports(text: &str) -> Long {
 
 /// `[SOURCE:]TARGET[:OPTIONS]`.
 pub(crate) fn mount(text: &str) -> Long {
-    let parts: Vec<&str> = text.split(':').collect();
+    let mut parts: Vec<&str> = text.split(':').collect();
+    // The colon of a drive, as in C:\site:/www, separates nothing. But v:/data:ro is a volume with a short name.
+    if has_drive(text) && parts.get(2).is_some_and(|target| target.starts_with('/')) {
+        parts[1] = &text[..2 + parts[1].len()];
+        parts.remove(0);
+    }
     let (source, target, options) = match parts[..] {
         _ if parts.contains(&"") => return Err(format!("\"{text}\" has an empty part; is a variable not set?")),
         [target] => ("", target, ""),
@@ -54,7 +61,7 @@ pub(crate) fn mount(text: &str) -> Long {
         [source, target, options] => (source, target, options),
         _ => return Err(format!("\"{text}\" has too many colons; write SOURCE:TARGET:OPTIONS")),
     };
-    let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
+    let kind = if source.starts_with(['.', '/', '~', '\\']) || has_drive(source) { "bind" } else { "volume" };
     let mut mount = json!({"type": kind, "source": source, "target": target, kind: {}});
     for option in options.split(',') {
         match option {

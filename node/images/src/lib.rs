@@ -10,7 +10,6 @@ mod asked;
 mod backup;
 mod chain;
 mod choice;
-mod credentials;
 mod earlier;
 mod endpoint;
 mod ensure;
@@ -50,9 +49,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::asked::ASKED_PREFIX;
 pub use self::backup::Running;
-pub use self::credentials::{Credentials, HelperError};
 pub use self::earlier::{Earlier, Unavailable};
-pub use self::endpoint::verbs::{Row, Standing, VERBS_PATH};
+pub use self::endpoint::verbs::{Permissions, Row, VERBS_PATH};
 pub use self::endpoint::{Author, CHALLENGE, PORT, password_of};
 pub use self::ensure::{Ensured, Wish};
 pub use self::oci::Digest;
@@ -62,6 +60,7 @@ pub use self::rights::{Right, Rights};
 pub use self::room::Shortage;
 pub use self::service::{Config, Images};
 pub use self::settings::Settings;
+pub use skein_logins::{Credentials, HelperError};
 
 /// The body of a request or a response, or an archive.
 pub type Body = BoxStream<'static, io::Result<Bytes>>;

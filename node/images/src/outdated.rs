@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
-use serde::{Deserialize, Serialize};
 use skein_model::runtime::logins::fitting;
 use skein_model::runtime::reference::{Reference, image_owner};
 use skein_values::image::full_name;
+pub use skein_wire::images::{Comparison, Freshness, User};
 use tokio::time::{Instant, timeout_at};
 
 use crate::choice::{tag_of, winner};
@@ -29,24 +29,6 @@ use crate::{Credentials, Error, Result};
 /// How many registries are asked at once, and how long all of them may take. What is not answered by then is unknown.
 const QUESTIONS_AT_ONCE: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(45);
-
-/// What runs an image.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct User {
-    /// Its namespace.
-    pub namespace: String,
-    /// The kind of the workload, or `Pod`.
-    pub kind: String,
-    /// Its name.
-    pub name: String,
-    /// The image, as the pod names it.
-    pub image: String,
-    /// The pod's `imagePullPolicy` for it.
-    pub pull_policy: String,
-    /// The Compose project that it is of.
-    pub project: Option<String>,
-}
 
 /// A container that has started.
 #[derive(Clone, Default)]
@@ -65,36 +47,6 @@ pub struct Started {
     pub started_ms: u64,
     /// The contents of its pod's pull secrets.
     pub pull_secrets: Vec<Vec<u8>>,
-}
-
-/// How an image compares with its registry's, the most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Freshness {
-    /// The tag stands for another image now.
-    Outdated,
-    /// It could not be compared.
-    Unknown,
-    /// It was built on or pushed to the cluster.
-    Built,
-    /// It is named by its digest, which cannot move.
-    Pinned,
-    /// The tag still stands for it.
-    Current,
-}
-
-/// One image of one workload. If its containers differ, the most urgent counts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Comparison {
-    /// Which.
-    #[serde(flatten)]
-    pub user: User,
-    /// How it compares.
-    pub state: Freshness,
-    /// What the tag leads to in the registry, if that has answered.
-    pub digest: Option<Digest>,
-    /// Why the state is unknown.
-    pub reason: Option<String>,
 }
 
 /// What a registry is asked: a familiar name, for an architecture, with the contents of these pull secrets.
@@ -210,7 +162,7 @@ impl Images {
             let state = latest.as_ref().map_err(String::clone).and_then(|latest| known.compare(container, latest));
             Comparison {
                 user: container.user.clone(),
-                digest: latest.as_ref().ok().map(|latest| latest.root.clone()),
+                digest: latest.as_ref().ok().map(|latest| latest.root.to_string()),
                 reason: state.clone().err(),
                 state: state.unwrap_or(Freshness::Unknown),
             }

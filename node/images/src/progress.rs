@@ -1,5 +1,6 @@
 //! How far a pull is, in words.
 
+pub use skein_wire::images::size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -53,16 +54,6 @@ impl Progress {
         let rate = (self.moved as f64 / elapsed.as_secs_f64().max(1.0)) as u64;
         let sources: Vec<&str> = self.sources.iter().map(String::as_str).collect();
         format!("{} of {}, from {} at {}/s", size(have), size(all), sources.join(" and "), size(rate))
-    }
-}
-
-/// Bytes in the decimal units that engines use.
-#[must_use]
-pub fn size(bytes: u64) -> String {
-    match bytes {
-        0..1_000_000 => format!("{} kB", bytes.div_ceil(1000)),
-        1_000_000..1_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
-        _ => format!("{:.2} GB", bytes as f64 / 1e9),
     }
 }
 

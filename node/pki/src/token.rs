@@ -9,13 +9,12 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use skein_gossip::{Keypair, Signature};
+pub use skein_values::MAX_TOKEN_TTL_S as MAX_TTL_S;
 
 use super::ClusterSecrets;
 
 /// The issuer and default audience: the API's in-cluster URL.
 pub const API_AUDIENCE: &str = "https://kubernetes.default.svc.cluster.local";
-/// A token's maximum lifetime in seconds: a year. Longer requests are capped.
-pub const MAX_TTL_S: u64 = 365 * 24 * 3600;
 /// The longest token that is read, in bytes.
 const MAX_TOKEN_BYTES: usize = 8 << 10;
 /// The domain separator; other keys may derive from the same secret.

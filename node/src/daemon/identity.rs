@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::ClusterId;
 use skein_gossip::{Keypair, NodeId};
 use skein_pki::seal::{self, Opener, Seal, SealError};
+use skein_wire::CLUSTER_FILE;
 
 const KEY_FILE: &str = "node.key";
-const CLUSTER_FILE: &str = "cluster.json";
 const PEERS_FILE: &str = "peers.json";
 /// The prefix of directories that archive earlier clusters' data; a timestamp follows.
 const ARCHIVE_PREFIX: &str = "given-up-";

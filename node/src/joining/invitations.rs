@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use skein_api::invitation::{EndReason, InvitationStatus};
 use skein_gossip::NodeId;
 use skein_model::request::TokenRole;
+pub use skein_wire::MAX_INVITATIONS;
 
 use super::code::{Code, NUMBERS};
 use super::exchange::{Keys, Parties, SessionId, answer};
@@ -15,8 +16,6 @@ use crate::daemon::token::JoinToken;
 
 /// The number of wrong guesses, from any source, that ends an invitation.
 pub const TRIES: u8 = 3;
-/// The most invitations that one member has open at a time; one more is refused.
-pub const MAX_INVITATIONS: usize = 64;
 /// The timeout of an exchange. Timing out counts as a wrong guess.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(30);
 /// The maximum number of joiners recorded per code.

@@ -22,3 +22,16 @@ pub mod storage;
 pub mod time;
 pub mod url;
 pub mod volumes;
+
+/// A token's maximum lifetime in seconds: a year. Longer requests are capped.
+pub const MAX_TOKEN_TTL_S: u64 = 365 * 24 * 3600;
+
+/// A number of bytes for people, such as `1.5 MiB`.
+#[must_use]
+pub fn size(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
+        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => format!("{bytes} B"),
+    }
+}

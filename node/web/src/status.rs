@@ -163,6 +163,9 @@ pub struct Machine {
     pub api: String,
     /// Its daemon's version.
     pub version: String,
+    /// Its architecture, such as `arm64`; empty if unknown.
+    #[serde(default)]
+    pub architecture: String,
     /// How many of the visible pods are on it and have not ended.
     pub pods: usize,
     /// The disk of its data directory, if it is reachable and has measured it.

@@ -11,9 +11,10 @@ use super::claims::{Homes, class_of, pin, pods_using, volume_of};
 use super::{Restore, needs};
 use crate::cluster::{Cluster, Form};
 use crate::error::{Error, Result};
-use crate::manifest::{SavedImage, SavedVolume, size};
+use crate::manifest::{SavedImage, SavedVolume};
 use crate::objects::{CLAIM, NAMESPACE, Object, SERVICE, VOLUME, remove};
 use crate::omitted;
+use crate::size;
 
 /// The most fields that the line of a replaced object names.
 const MAX_FIELDS_NAMED: usize = 6;

@@ -151,7 +151,7 @@ fn mount(spec: &mut Value, engine: &mut Value, cluster: &Cluster, run: &OneOff) 
             json!({"persistentVolumeClaim": {"claimName": claim}})
         } else if long["type"] == "bind" {
             run_here(spec, run).map_err(wrong)?;
-            json!({"hostPath": {"path": path}})
+            json!({"hostPath": {"path": crate::files::with_slashes(&path)}})
         } else if source.is_empty() {
             json!({"emptyDir": {}})
         } else {

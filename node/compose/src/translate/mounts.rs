@@ -12,6 +12,7 @@ use super::{Pod, Translator, UNNAMED, at, key_for};
 use crate::cluster::{CLAIM, annotation, name_of};
 use crate::copies::{Copied, Form, MAX_COPIED_BYTES, SINGLE, form_of, read_all};
 use crate::files::Entry;
+use crate::files::{has_drive, with_slashes};
 use crate::json::Json as _;
 use crate::moved::{Moved, is_of_system, note_beside};
 use crate::names::{self, EXTERNAL, VOLUME, label};
@@ -227,7 +228,7 @@ impl<'a> Translator<'a> {
         let source = Path::new(mount["source"].text());
         if let Some((claim, inner)) = self.moved.iter().find_map(|it| Some((it.claim.clone(), it.inner(source)?))) {
             let inner = crate::files::join(&inner, mounted["subPath"].text());
-            mounted["subPath"] = Some(inner.to_string_lossy()).filter(|inner| !inner.is_empty()).into();
+            mounted["subPath"] = Some(with_slashes(&inner)).filter(|inner| !inner.is_empty()).into();
             pod.claims.insert(claim.clone());
             return claim_volume(&claim);
         }
@@ -285,8 +286,16 @@ impl<'a> Translator<'a> {
         let inner = source.strip_prefix(&self.project.folder).ok();
         let at_home =
             inner.map_or_else(|| source.to_owned(), |inner| crate::files::join(&self.setting.record.folder, inner));
-        pod.ties.insert(format!("the path {}", at_home.display()), None);
-        self.home_paths.insert(at_home.display().to_string());
+        let at_home = with_slashes(&at_home);
+        if has_drive(&at_home) {
+            let next = "use a named volume; or add :ro, and the files are copied if they are in the project's folder and small";
+            self.error(
+                path,
+                format!("{} is a path of Windows, which no machine of the cluster has; {next}", source.display()),
+            );
+        }
+        pod.ties.insert(format!("the path {at_home}"), None);
+        self.home_paths.insert(at_home.clone());
         let is_folder = may_create && matches!(entry, None | Some(Entry::Folder));
         json!({"hostPath": {"path": at_home, "type": is_folder.then_some("DirectoryOrCreate")}})
     }
@@ -314,7 +323,7 @@ impl<'a> Translator<'a> {
     /// The volume of a copy, which gets its content once the workload is made.
     fn note_copy(&self, pod: &mut Pod, key: &str, source: &Path, form: Form) -> Value {
         let volume = format!("copy--{}", names::hash(key));
-        let source = source.strip_prefix(&self.project.folder).unwrap_or(source).to_owned();
+        let source = with_slashes(source.strip_prefix(&self.project.folder).unwrap_or(source)).into();
         pod.copies.push(Copied { volume: volume.clone(), source, form });
         json!({"name": volume})
     }
@@ -325,7 +334,7 @@ impl<'a> Translator<'a> {
         for (kind, folder) in [("secrets", "/run/secrets"), ("configs", "/")] {
             for (index, grant) in self.service(name)[kind].items().iter().enumerate() {
                 let (path, source) = (at(name, format!("{kind}.{index}")), grant["source"].text());
-                let target = Path::new(folder).join(grant["target"].as_str().unwrap_or(source));
+                let target = with_slashes(&Path::new(folder).join(grant["target"].as_str().unwrap_or(source)));
                 let mode = u32::from_str_radix(grant["mode"].as_str().unwrap_or("444"), 8).unwrap_or(0o444) & 0o777;
                 let gid = grant["gid"].text().parse::<u32>().ok().filter(|gid| *gid != 0);
                 if !matches!(grant["uid"].text(), "" | "0") && mode & 0o004 == 0 && (gid.is_none() || mode & 0o040 == 0)
@@ -341,7 +350,9 @@ impl<'a> Translator<'a> {
                     self.moved.iter().find_map(|it| Some((it.claim.clone(), it.inner(file?)?)))
                 {
                     let volume = add_volume(pod, claim_volume(&claim));
-                    mounts.push(json!({"name": volume, "mountPath": target, "subPath": inner, "readOnly": true}));
+                    mounts.push(
+                        json!({"name": volume, "mountPath": target, "subPath": with_slashes(&inner), "readOnly": true}),
+                    );
                     pod.claims.insert(claim);
                     continue;
                 }
@@ -358,7 +369,7 @@ impl<'a> Translator<'a> {
                     (None, _) => {}
                     (Some(Err(what)), _) => self.error(&format!("{kind}.{source}"), what),
                     (Some(Ok(_)), Some(file)) => {
-                        let key = key_for(name, &target.to_string_lossy());
+                        let key = key_for(name, &target);
                         volume = self.note_copy(pod, &key, Path::new(file), Form::Grant(mode));
                     }
                     (Some(Ok(bytes)), None) => drop(pod.secret.insert(key, bytes)),

@@ -2,7 +2,7 @@
 //!
 //! | Request | Answer |
 //! |---|---|
-//! | `GET` | `images`, a list of [`Row`]; `endpoint`, the port on loopback; the fields of [`Standing`] |
+//! | `GET` | `images`, a list of [`Row`]; `endpoint`, the port on loopback; the fields of [`Permissions`] |
 //! | `GET ?image=NAME` | the same, also with the shared images of that name for a user who may not list them all |
 //! | `PUT NAME` with an archive | `digest`, `warning` |
 //! | `POST NAME`, perhaps with the user's `logins` | lines with `progress`, and last one with `error`, or with `done` and the image's `volumes` |
@@ -12,30 +12,28 @@
 //! With `?namespace=`, `PUT` and `DELETE` are about that namespace's image, `POST` gets what its pods would, and the list leaves out
 //! other namespaces.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use skein_model::runtime::reference::familiar;
 use skein_model::runtime::{Login, PullPolicy};
 use skein_values::image::{full_name, namespace_of};
+pub use skein_wire::images::{Permissions, Row, VERBS_PATH};
 
 use super::push::check_own_tag;
 use super::{Answer, Call, document, next_part, refusal, respond};
 use crate::choice::tag_of;
 use crate::ensure::{Recipient, Wish};
-use crate::oci::Digest;
 use crate::report::View;
 use crate::service::Images;
 use crate::{Body, Error, Result, Right, archive};
 
-/// The path of the list. An image's name follows it after a slash.
-pub const VERBS_PATH: &str = "/v2/_skein/images";
 /// How often a pull says how far it is.
 const TELL_EVERY: Duration = Duration::from_millis(500);
 /// The longest body of a pull's request. Some registries' tokens have several kilobytes.
@@ -60,40 +58,6 @@ impl Pull {
         // Clients of earlier releases may send any body, or none.
         Ok(serde_json::from_slice(&bytes).unwrap_or_default())
     }
-}
-
-/// An image as `skein image ls` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
-    /// Its familiar name; of a namespace's image the full one.
-    pub name: String,
-    /// The namespace that it belongs to; `None`: all share it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<String>,
-    /// `pushed`, `built` or `pulled`.
-    pub origin: String,
-    /// Of a pushed image its manifest's digest, of another that of its files and settings.
-    pub id: Digest,
-    /// Those that it runs on.
-    pub architectures: BTreeSet<String>,
-    /// The size of a pushed image.
-    pub bytes: Option<u64>,
-    /// The machines that are up and have it.
-    pub machines: BTreeSet<String>,
-}
-
-/// What a command needs to know to choose between a namespace's images and the shared ones. An earlier release says none of it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Standing {
-    /// Whether a namespace can have images.
-    pub has_own_images: bool,
-    /// Whether the user may push those of the namespace that the request names.
-    pub may_use: bool,
-    /// Whether the user may push shared images.
-    pub may_share: bool,
-    /// Whether the user may also deploy in every namespace.
-    pub is_administrator: bool,
 }
 
 impl Call {
@@ -134,7 +98,7 @@ fn rows(view: &View) -> Vec<Row> {
     let mut rows = BTreeMap::new();
     for tag in view.tags.values() {
         let machines = view.holders(&tag.digest).iter().map(|node| view.name_of(node)).collect();
-        let (name, id, architectures) = (tag.name.clone(), tag.digest.clone(), tag.architectures.clone());
+        let (name, id, architectures) = (tag.name.clone(), tag.digest.to_string(), tag.architectures.clone());
         let namespace = namespace_of(&name).map(str::to_owned);
         let row = Row { name, namespace, origin: "pushed".into(), id, architectures, bytes: Some(tag.bytes), machines };
         rows.insert((&tag.name, &tag.digest), row);
@@ -148,7 +112,7 @@ fn rows(view: &View) -> Vec<Row> {
                 name: named.name.clone(),
                 namespace: None,
                 origin: if image.is_own { "built" } else { "pulled" }.into(),
-                id: program.clone(),
+                id: program.to_string(),
                 architectures: [image.architecture.clone()].into(),
                 bytes: None,
                 machines: holders.iter().map(|node| view.name_of(node)).collect(),
@@ -201,7 +165,8 @@ impl Images {
         });
         let may_share = rights.has(Right::WriteShared);
         let is_administrator = may_share && rights.has(Right::Use(""));
-        let mut answer = json!(Standing { has_own_images: view.has_own_images, may_use, may_share, is_administrator });
+        let mut answer =
+            json!(Permissions { has_own_images: view.has_own_images, may_use, may_share, is_administrator });
         answer["images"] = json!(rows);
         answer["endpoint"] = json!(self.address.get().map(|address| address.port()));
         Ok(document(200, &answer, &[]))

@@ -28,6 +28,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Machine> {
             since: ready["lastTransitionTime"].as_str().filter(|_| !reachable).map(str::to_owned),
             api: facts.addresses.get(name).cloned().unwrap_or_default(),
             version: text(&node["status"]["nodeInfo"]["kubeletVersion"]).to_owned(),
+            architecture: text(&node["status"]["nodeInfo"]["architecture"]).to_owned(),
             pods: pods.get(name).copied().unwrap_or(0),
             disk: facts.checkups.get(name).and_then(|checkup| checkup.disk),
             place: facts.sites.places.get(name).cloned().unwrap_or_default(),

@@ -1,0 +1,525 @@
+//! The verbs of `compose`, with Docker Compose's flags.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::look::Source;
+use crate::units;
+
+/// The states of Docker's containers.
+const STATES: [&str; 7] = ["created", "running", "restarting", "exited", "dead", "paused", "removing"];
+
+/// Which project, and what to do with it.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ComposeFlags {
+    /// A Compose file; later ones override earlier ones [default: compose.yaml, here or above]
+    #[arg(short, long = "file", value_name = "FILE")]
+    pub(crate) files: Vec<PathBuf>,
+    /// The project's name [default: the file's `name`, or its folder's]
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) project_name: Option<String>,
+    /// Where relative paths begin [default: the first file's folder]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) project_directory: Option<PathBuf>,
+    /// Activate a profile
+    #[arg(long = "profile", value_name = "NAME")]
+    pub(crate) profiles: Vec<String>,
+    /// Take variables from this file in place of .env
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub(crate) env_files: Vec<PathBuf>,
+    /// With quiet, do not show how services start
+    #[arg(long, default_value = "auto", value_parser = ["auto", "plain", "quiet"])]
+    pub(crate) progress: String,
+    #[command(flatten)]
+    pub(crate) source: Source,
+    #[command(subcommand)]
+    pub(crate) verb: ComposeVerb,
+}
+
+/// The verbs of `compose`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ComposeVerb {
+    /// Create or update the services, and wait until they run
+    Up(UpFlags),
+    /// Remove the services, dependents first; volumes stay
+    Down(DownFlags),
+    /// Move the project's folders, files and volumes to replicated volumes, so that it outlives its machine
+    Migrate(super::migrate::MigrateFlags),
+    /// Create or update the services without starting them
+    Create(Creating),
+    /// Remove services that are stopped or have ended; volumes stay
+    #[command(visible_aliases = ["remove", "delete"])]
+    Rm(RmFlags),
+    /// Stop services at once, or send them a signal
+    Kill(KillFlags),
+    /// Copy files between this computer and a service's container
+    Cp(CpFlags),
+    /// Show the processes in the containers
+    Top {
+        /// The services [default: all]
+        services: Vec<String>,
+    },
+    /// List the images that the containers run
+    Images {
+        #[command(flatten)]
+        how: Listing,
+        /// The services [default: all]
+        services: Vec<String>,
+    },
+    /// Print where a service's port is published
+    Port(PortFlags),
+    /// List the cluster's projects
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Also those of which nothing runs
+        #[arg(short, long)]
+        all: bool,
+        #[command(flatten)]
+        how: Listing,
+    },
+    /// Print skein's version
+    Version {
+        /// Only its number
+        #[arg(long)]
+        short: bool,
+    },
+    /// List the containers, and their machines
+    Ps(PsFlags),
+    /// Print the services' output, from all machines, in the order of time
+    Logs(LogsFlags),
+    /// Run a command in a service's container
+    Exec(ExecFlags),
+    /// Run a service once, with another command
+    Run(RunFlags),
+    /// Stop services, and start them again
+    Restart {
+        /// Leave alone the services that depend on these with restart: true
+        #[arg(long)]
+        no_deps: bool,
+        #[command(flatten)]
+        which: Ending,
+    },
+    /// Stop services without removing them
+    Stop(Ending),
+    /// Start services that are stopped or have ended
+    Start {
+        /// Return once all is healthy
+        #[arg(long)]
+        wait: bool,
+        /// The services [default: all]
+        services: Vec<String>,
+    },
+    /// Look for newer images, which the next `up` runs
+    Pull {
+        /// Go on if an image cannot be pulled
+        #[arg(long)]
+        ignore_pull_failures: bool,
+        /// Leave out images that can be built
+        #[arg(long)]
+        ignore_buildable: bool,
+        /// Print only errors
+        #[arg(short, long)]
+        quiet: bool,
+        /// The services [default: all]
+        services: Vec<String>,
+    },
+    /// Build images with this machine's Docker, and store them in the cluster
+    Build(BuildFlags),
+    /// Print the merged files, or the Kubernetes objects that they become
+    Config(ConfigFlags),
+}
+
+/// Flags of `compose down`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DownFlags {
+    /// Delete the volumes too, with their data
+    #[arg(short, long)]
+    pub(crate) volumes: bool,
+    /// Also remove services that the files no longer have
+    #[arg(long)]
+    pub(crate) remove_orphans: bool,
+    /// Remove the services' images too: local means those without a name in the files
+    #[arg(long, value_parser = ["local", "all"])]
+    pub(crate) rmi: Option<String>,
+    #[command(flatten)]
+    pub(crate) which: Ending,
+}
+
+/// Flags of `compose rm`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RmFlags {
+    /// Do not ask
+    #[arg(short, long, alias = "yes")]
+    pub(crate) force: bool,
+    /// Stop the services first
+    #[arg(short, long)]
+    pub(crate) stop: bool,
+    /// Delete their volumes without a name too
+    #[arg(short, long)]
+    pub(crate) volumes: bool,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// Flags of `compose kill`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct KillFlags {
+    /// The signal, such as HUP
+    #[arg(short, long, default_value = "KILL")]
+    pub(crate) signal: String,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// Flags of `compose cp`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CpFlags {
+    /// Keep the owners of what is copied to this computer
+    #[arg(short, long)]
+    pub(crate) archive: bool,
+    /// Which replica, from 1 [default: from the first, and to all]
+    #[arg(long)]
+    pub(crate) index: Option<usize>,
+    /// SERVICE:PATH, a path of this computer, or - for a tar archive
+    pub(crate) source: String,
+    /// The same; exactly one of the two is a service's
+    pub(crate) target: String,
+}
+
+/// Flags of `compose port`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PortFlags {
+    /// The port's protocol
+    #[arg(long, default_value = "tcp", value_parser = ["tcp", "udp"])]
+    pub(crate) protocol: String,
+    /// The service
+    pub(crate) service: String,
+    /// The port inside its container
+    pub(crate) port: u16,
+}
+
+/// How `ls` and `images` print.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Listing {
+    /// Only names or ids
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// How to print it
+    #[arg(short = 'o', long, visible_alias = "output", default_value = "table", value_parser = ["table", "json"])]
+    pub(crate) format: String,
+}
+
+/// Which services end.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Ending {
+    /// So long to end before a container is killed [default: its stop_grace_period]
+    #[arg(short, long, value_name = "SECONDS")]
+    pub(crate) timeout: Option<u32>,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// What `up`, `create` and `run` share.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct Deploying {
+    /// Build images first
+    #[arg(long)]
+    pub(crate) build: bool,
+    /// Build no image, even a missing one
+    #[arg(long, conflicts_with = "build")]
+    pub(crate) no_build: bool,
+    /// Whether to look for newer images first
+    #[arg(long, value_parser = ["always", "missing", "never", "policy"])]
+    pub(crate) pull: Option<String>,
+    /// Accepted; a pull prints one line
+    #[arg(long)]
+    pub(crate) quiet_pull: bool,
+    /// Leave alone the services that these depend on
+    #[arg(long)]
+    pub(crate) no_deps: bool,
+    /// Remove services that the files no longer have
+    #[arg(long)]
+    pub(crate) remove_orphans: bool,
+    /// The machine for services with host paths [default: the one on which `up` was first typed]
+    #[arg(long, value_name = "MACHINE")]
+    pub(crate) home: Option<String>,
+    /// Take over a project of this name that was brought up from another folder or machine
+    #[arg(long)]
+    pub(crate) adopt: bool,
+    /// Run without this refused attribute, from now on
+    #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
+    pub(crate) ignore: Vec<String>,
+    /// Let Docker's own containers write to this path too, from now on
+    #[arg(long, value_name = "PATH", value_parser = absolute)]
+    pub(crate) share_path: Vec<PathBuf>,
+    /// Keep new volumes on two machines, from now on
+    #[arg(long)]
+    pub(crate) replicated: bool,
+    /// Copy the project's volumes from this machine's Docker, which keeps the originals
+    #[arg(long)]
+    pub(crate) import_volumes: bool,
+    /// Begin with empty volumes and folders, although their data is in Docker, another project or another folder
+    #[arg(long, conflicts_with = "import_volumes")]
+    pub(crate) empty_volumes: bool,
+}
+
+/// What `up` and `create` share.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct Creating {
+    /// Replace the containers even if nothing has changed
+    #[arg(long)]
+    pub(crate) force_recreate: bool,
+    /// Leave the services that exist as they are
+    #[arg(long, conflicts_with = "force_recreate")]
+    pub(crate) no_recreate: bool,
+    /// So many replicas, until the next `up`
+    #[arg(long, value_name = "SERVICE=COUNT", value_parser = scale)]
+    pub(crate) scale: Vec<(String, u64)>,
+    #[command(flatten)]
+    pub(crate) deploying: Deploying,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// Flags of `compose up`.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct UpFlags {
+    /// Return once all runs, and show no logs
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Return once all is healthy
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Wait for at most so long
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) wait_timeout: Option<u64>,
+    /// Replace those of the services that the named ones depend on, even if nothing has changed
+    #[arg(long, conflicts_with = "no_recreate")]
+    pub(crate) always_recreate_deps: bool,
+    /// Replace the containers, and their volumes without a name; the old ones go to the trash
+    #[arg(short = 'V', long, conflicts_with = "no_recreate")]
+    pub(crate) renew_anon_volumes: bool,
+    /// Start nothing
+    #[arg(long, conflicts_with_all = ["wait", "abort_on_container_exit", "exit_code_from"])]
+    pub(crate) no_start: bool,
+    /// Accepted; there are no colours
+    #[arg(long)]
+    pub(crate) no_color: bool,
+    /// Run the services anew, and stop all when one exits
+    #[arg(long, conflicts_with_all = ["detach", "wait", "no_recreate"])]
+    pub(crate) abort_on_container_exit: bool,
+    /// The same, and exit with this service's code
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait", "no_recreate"])]
+    pub(crate) exit_code_from: Option<String>,
+    #[command(flatten)]
+    pub(crate) creating: Creating,
+}
+
+/// Flags of `compose ps`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PsFlags {
+    /// Also what is stopped or has completed
+    #[arg(short, long)]
+    pub(crate) all: bool,
+    /// Only the names that the containers have for docker on their machines
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Only the names of the services
+    #[arg(long = "services")]
+    pub(crate) names: bool,
+    /// Only the services in this state
+    #[arg(long, value_parser = STATES)]
+    pub(crate) status: Vec<String>,
+    /// The same, as status=running
+    #[arg(long, value_name = "status=STATE", value_parser = filter)]
+    pub(crate) filter: Vec<String>,
+    /// With json, one service a line
+    #[arg(short = 'o', long, visible_alias = "output", default_value = "table", value_parser = ["table", "json"])]
+    pub(crate) format: String,
+    /// The services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub(crate) named: Vec<String>,
+}
+
+/// Flags of `compose logs`.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct LogsFlags {
+    /// Keep printing, also from containers that start later
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Only so many of each container's last lines, or all
+    #[arg(short = 'n', long, value_name = "LINES", value_parser = tail)]
+    pub(crate) tail: Option<u64>,
+    /// Only lines newer than this, such as 10m
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    pub(crate) since: Option<Duration>,
+    /// Begin each line with its time
+    #[arg(short, long)]
+    pub(crate) timestamps: bool,
+    /// Leave out the services' names
+    #[arg(long)]
+    pub(crate) no_log_prefix: bool,
+    /// Accepted; there are no colours
+    #[arg(long)]
+    pub(crate) no_color: bool,
+    /// Whether what was printed before the last stop is left out, as under `up`.
+    #[arg(skip)]
+    pub(crate) is_present_only: bool,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// What `exec` and `run` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Invocation {
+    /// Give the command no terminal
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    pub(crate) no_tty: bool,
+    /// Accepted; the command gets a terminal if this program has one
+    #[arg(short, long)]
+    pub(crate) tty: bool,
+    /// Accepted; the command always gets the standard input
+    #[arg(short, long)]
+    pub(crate) interactive: bool,
+    /// Set a variable, or pass one of this shell
+    #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
+    pub(crate) env: Vec<String>,
+    /// The user to run as, by name or number
+    #[arg(short, long)]
+    pub(crate) user: Option<String>,
+    /// The folder to run in
+    #[arg(short, long, value_name = "DIR")]
+    pub(crate) workdir: Option<String>,
+    /// The service, and then the command
+    #[arg(value_name = "SERVICE [COMMAND]", required = true, trailing_var_arg = true)]
+    pub(crate) words: Vec<String>,
+}
+
+/// Flags of `compose exec`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exits with the command's exit code.")]
+pub(crate) struct ExecFlags {
+    /// Return once the command has started
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Which replica, from 1
+    #[arg(long, default_value_t = 1)]
+    pub(crate) index: usize,
+    #[command(flatten)]
+    pub(crate) invocation: Invocation,
+}
+
+/// Flags of `compose run`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exits with the command's exit code.")]
+pub(crate) struct RunFlags {
+    /// Delete the pod when it has ended
+    #[arg(long)]
+    pub(crate) rm: bool,
+    /// Print the pod's name, and return
+    #[arg(short, long, conflicts_with = "rm")]
+    pub(crate) detach: bool,
+    /// The pod's name
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Mount a path of this machine, or a volume of the project
+    #[arg(short, long, value_name = "SOURCE:TARGET")]
+    pub(crate) volume: Vec<String>,
+    /// Publish a port on the pod's machine
+    #[arg(short, long, value_name = "PORT:TARGET")]
+    pub(crate) publish: Vec<String>,
+    /// Publish the service's ports there
+    #[arg(short = 'P', long, conflicts_with = "publish")]
+    pub(crate) service_ports: bool,
+    /// In place of the image's entry point
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) entrypoint: Option<String>,
+    #[command(flatten)]
+    pub(crate) deploying: Deploying,
+    #[command(flatten)]
+    pub(crate) invocation: Invocation,
+}
+
+/// Flags of `compose build`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BuildFlags {
+    /// Use no cached layers
+    #[arg(long)]
+    pub(crate) no_cache: bool,
+    /// Look for newer base images
+    #[arg(long)]
+    pub(crate) pull: bool,
+    /// Print little
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Set a build argument
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) build_arg: Vec<String>,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// Flags of `compose config`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConfigFlags {
+    /// How to print it
+    #[arg(long, default_value = "yaml", value_parser = ["yaml", "json"])]
+    pub(crate) format: String,
+    /// Print the Kubernetes objects, and what ties each service to a machine
+    #[arg(long, group = "part")]
+    pub(crate) objects: bool,
+    /// Only check the files
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Print the names of the services
+    #[arg(long = "services", group = "part")]
+    pub(crate) names: bool,
+    /// Print the names of the volumes
+    #[arg(long, group = "part")]
+    pub(crate) volumes: bool,
+    /// Print the names of the images
+    #[arg(long, group = "part")]
+    pub(crate) images: bool,
+    /// Print the names of the profiles
+    #[arg(long, group = "part")]
+    pub(crate) profiles: bool,
+    /// The services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub(crate) named: Vec<String>,
+}
+
+fn scale(text: &str) -> Result<(String, u64), &'static str> {
+    let parts = text.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)));
+    parts.ok_or("write it as web=3")
+}
+
+fn filter(text: &str) -> Result<String, &'static str> {
+    text.strip_prefix("status=")
+        .filter(|state| STATES.contains(state))
+        .map(str::to_owned)
+        .ok_or("write it as status=running")
+}
+
+fn absolute(text: &str) -> std::io::Result<PathBuf> {
+    std::path::absolute(text)
+}
+
+/// `all` is more lines than a log has.
+fn tail(text: &str) -> Result<u64, &'static str> {
+    if text == "all" { Ok(i32::MAX as u64) } else { text.parse().map_err(|_| "write a number, or all") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::ClientVerb;
+
+    #[test]
+    fn flags_after_the_service_are_the_commands() {
+        let line = "skein compose -f a.yaml -p shop run --rm -e A=1 web ls -t --rm";
+        let Some(ClientVerb::Compose(flags)) = crate::alone::parse(line.split(' ')) else { panic!("not compose") };
+        let ComposeVerb::Run(run) = &flags.verb else { panic!("not run") };
+        assert!(run.rm && !run.invocation.tty && flags.files == [PathBuf::from("a.yaml")]);
+        assert_eq!(run.invocation.words, ["web", "ls", "-t", "--rm"]);
+    }
+}

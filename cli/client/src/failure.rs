@@ -1,0 +1,92 @@
+//! User-facing CLI errors: one line for the problem and one for the next step.
+
+use std::fmt::Display;
+use std::io::Write as _;
+use std::process::ExitCode;
+
+/// The exit code of a verb that failed.
+pub const FAILED: u8 = 1;
+/// The exit code of a command line or of settings that make no sense.
+pub const USAGE: u8 = 2;
+
+/// A user-facing error.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{what}")]
+pub struct Failure {
+    what: String,
+    next: Option<String>,
+    code: u8,
+}
+
+impl Failure {
+    /// A runtime failure.
+    pub fn new(what: impl Display) -> Self {
+        Failure { what: what.to_string(), next: None, code: FAILED }
+    }
+
+    /// A usage error.
+    pub fn usage(what: impl Display) -> Self {
+        Failure { code: USAGE, ..Failure::new(what) }
+    }
+
+    /// Adds the suggested next step.
+    #[must_use]
+    pub fn next(mut self, next: impl Display) -> Self {
+        self.next = Some(next.to_string());
+        self
+    }
+
+    /// Stdout was closed by its reader; nothing is printed.
+    pub fn unread() -> Self {
+        Failure::new("")
+    }
+
+    /// An exit code alone, when all has been said.
+    pub fn exit(code: u8) -> Self {
+        Failure { code, ..Failure::unread() }
+    }
+
+    /// Prints the error to stderr and returns the exit code.
+    pub fn tell(&self) -> ExitCode {
+        if self.what.is_empty() {
+            return ExitCode::from(self.code);
+        }
+        let mut text = format!("skein: {}\n", one_line(&self.what));
+        if let Some(next) = &self.next {
+            text.push_str(&format!("       {}\n", one_line(next)));
+        }
+        // Stderr may be closed.
+        let _ = std::io::stderr().write_all(text.as_bytes());
+        ExitCode::from(self.code)
+    }
+}
+
+/// Converts an error of the daemon of the form "problem; next step".
+#[must_use]
+pub fn failure(error: &dyn std::error::Error) -> Failure {
+    let text = error.to_string();
+    match text.rsplit_once("; ") {
+        Some((what, next)) => Failure::new(what).next(next),
+        None => Failure::new(text),
+    }
+}
+
+/// Joins a multi-line message into one line.
+fn one_line(text: &str) -> String {
+    text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_reported_in_one_line_whatever_is_in_it() {
+        assert_eq!(one_line("a\n  b\n\nc\n"), "a; b; c");
+    }
+
+    #[test]
+    fn wrong_usage_has_an_exit_code_of_its_own() {
+        assert_eq!((Failure::new("x").code, Failure::usage("x").next("y").code), (1, 2));
+    }
+}

@@ -1,0 +1,17 @@
+//! The verbs of `skein` that work by a kubeconfig, and what all verbs share: the connection to a daemon, errors and the screen.
+//!
+//! The whole program adds the verbs of a node to these. On macOS and Windows they are [a program](alone) by themselves.
+
+pub mod alone;
+pub mod args;
+pub mod client;
+pub mod failure;
+pub mod kinds;
+pub mod local_node;
+mod platform;
+pub mod progress;
+pub mod screen;
+pub mod table;
+mod ui;
+pub mod units;
+pub mod verbs;

@@ -1,0 +1,207 @@
+//! Answers the browser: the page's files, signing in, and the API of the kubeconfig's machine or, below `/at/NAME`, of another.
+
+use std::sync::Arc;
+
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::{Body, Bytes, Incoming};
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode};
+use serde_json::{Value, json};
+use skein_web::files;
+use skein_wire::BODY_LIMIT;
+
+use super::machines::{Machine, Machines};
+use super::sign_in::SignIn;
+use super::sockets;
+use crate::client::{ClientError, Remote, refused};
+use crate::failure::Failure;
+use crate::screen::print;
+
+/// The largest answer that is relayed, in bytes. Streams use a WebSocket instead.
+const MAX_ANSWER_BYTES: usize = 256 << 20;
+/// Marks the answer for a machine that does not answer. Its status is 200, since a browser logs every other as an error.
+const UNREACHABLE: &str = "skein-unreachable";
+
+pub(super) type Answer = Response<Full<Bytes>>;
+
+/// The relay's state.
+pub(super) struct Relay {
+    pub(super) machines: Machines,
+    pub(super) sign_in: SignIn,
+}
+
+impl Relay {
+    /// # Errors
+    /// When the system has no randomness.
+    pub(super) fn new(remote: Remote, port: u16) -> Result<Self, Failure> {
+        Ok(Relay { machines: Machines::new(remote), sign_in: SignIn::new(port)? })
+    }
+
+    pub(super) async fn answer(&self, request: Request<Incoming>) -> Answer {
+        let mut answer = Box::pin(self.route(request)).await.unwrap_or_else(|error| {
+            let mut answer = refusal(StatusCode::OK, &error.to_string());
+            answer.headers_mut().insert(UNREACHABLE, HeaderValue::from_static("true"));
+            answer
+        });
+        let headers = answer.headers_mut();
+        for (name, value) in files::HEADERS {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        // Answers may hold Secrets.
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        answer
+    }
+
+    async fn route(&self, request: Request<Incoming>) -> Result<Answer, ClientError> {
+        if !is_from_own_page(request.headers()) {
+            return Ok(refusal(StatusCode::FORBIDDEN, "only the page at 127.0.0.1 may ask"));
+        }
+        let target = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
+        match (request.method(), request.uri().path()) {
+            (&Method::POST, "/ui/sign-in") => return Ok(self.redeem(&read(request.into_body(), BODY_LIMIT).await?)),
+            (&Method::GET, path) if path.starts_with(files::ROOT) => return Ok(self.file(path).await),
+            (&Method::GET, "/" | "/ui") => {
+                return Ok(with(StatusCode::FOUND, (header::LOCATION, files::ROOT), Bytes::new()));
+            }
+            _ => {}
+        }
+        let bearer =
+            request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        if !bearer.or_else(|| sockets::key(request.headers())).is_some_and(|key| self.sign_in.is_key(key)) {
+            return Ok(refusal(StatusCode::UNAUTHORIZED, "open the link that skein ui prints"));
+        }
+        let (machine, path) = self.machine(&target);
+        if request.headers().contains_key(header::UPGRADE) {
+            return Ok(sockets::accept(request, machine, path.to_owned()));
+        }
+        let (head, body) = request.into_parts();
+        let body = read(body, BODY_LIMIT).await?;
+        let (head, body) = machine?.send((head.method, path), &head.headers, body).await?.into_parts();
+        let body = read(body, MAX_ANSWER_BYTES).await?;
+        if path.starts_with("/skein/v1/status") {
+            // A daemon that starts or stops is as good as unreachable.
+            if head.status.is_server_error() {
+                return Err(refused(head.status.as_u16(), &body));
+            }
+            serde_json::from_slice(&body).iter().for_each(|status| self.machines.learn(status));
+        }
+        let mut answer = Response::new(Full::new(body));
+        *answer.status_mut() = head.status;
+        for name in [header::CONTENT_TYPE, header::WARNING, header::RETRY_AFTER] {
+            answer.headers_mut().extend(head.headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+        }
+        Ok(answer)
+    }
+
+    /// The machine that a request is for, and its path there.
+    fn machine<'a>(&self, target: &'a str) -> (Result<Arc<Machine>, ClientError>, &'a str) {
+        let Some((name, path)) = target.strip_prefix("/at/").and_then(|rest| Some(rest.split_at(rest.find('/')?)))
+        else {
+            return (Ok(self.machines.first.clone()), target);
+        };
+        let unknown = || ClientError::Unreachable {
+            server: name.to_owned(),
+            source: std::io::Error::other("its address is unknown"),
+        };
+        (self.machines.named(name).ok_or_else(unknown), path)
+    }
+
+    fn redeem(&self, body: &[u8]) -> Answer {
+        let asked: Value = serde_json::from_slice(body).unwrap_or_default();
+        let Some(key) = self.sign_in.redeem(asked["code"].as_str().unwrap_or_default()) else {
+            return refusal(StatusCode::UNAUTHORIZED, "this link has been used; skein ui has printed a new one");
+        };
+        // The page works without stdout.
+        let _ = print(&format!("A browser has signed in. For another: {}\n", self.sign_in.link()));
+        json_answer(StatusCode::OK, &json!({"key": key, "namespace": self.machines.first.remote.namespace()}))
+    }
+
+    /// The cluster's own file, which fits its release. While its machine is silent, this program's.
+    async fn file(&self, path: &str) -> Answer {
+        let fetched = async {
+            let answer = self.machines.first.send((Method::GET, path), &HeaderMap::new(), Bytes::new()).await.ok()?;
+            let (head, body) = Some(answer).filter(|answer| answer.status().is_success())?.into_parts();
+            let content_type = head.headers.get(header::CONTENT_TYPE)?.to_str().ok()?.to_owned();
+            Some((content_type, read(body, MAX_ANSWER_BYTES).await.ok()?))
+        };
+        match fetched
+            .await
+            .or_else(|| files::at(path).map(|(content_type, bytes)| (content_type.to_owned(), bytes.into())))
+        {
+            Some((content_type, bytes)) => with(StatusCode::OK, (header::CONTENT_TYPE, &content_type), bytes),
+            None => refusal(StatusCode::NOT_FOUND, "the page has no such file"),
+        }
+    }
+}
+
+/// Refuses other sites' requests, also those under a name that was pointed at 127.0.0.1. The port may differ, behind `ssh -L`.
+fn is_from_own_page(headers: &HeaderMap) -> bool {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let is_loopback = ["127.0.0.1", "localhost"].contains(&host.split(':').next().unwrap_or_default());
+    is_loopback && headers.get(header::ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
+}
+
+/// Reads a whole body of at most `limit` bytes.
+pub(super) async fn read(body: impl Body<Error = hyper::Error>, limit: usize) -> Result<Bytes, ClientError> {
+    Ok(Limited::new(body, limit).collect().await.map_err(|error| ClientError::Broken(error.to_string()))?.to_bytes())
+}
+
+pub(super) fn with(status: StatusCode, (name, value): (header::HeaderName, &str), body: Bytes) -> Answer {
+    let mut answer = Response::new(Full::new(body));
+    *answer.status_mut() = status;
+    answer.headers_mut().extend(HeaderValue::from_str(value).map(|value| (name, value)));
+    answer
+}
+
+fn json_answer(status: StatusCode, body: &Value) -> Answer {
+    with(status, (header::CONTENT_TYPE, "application/json"), body.to_string().into())
+}
+
+pub(super) fn refusal(status: StatusCode, message: &str) -> Answer {
+    json_answer(status, &json!({"kind": "Status", "status": "Failure", "message": message}))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_own_page_with_a_fresh_code_gets_through() {
+        let remote = Remote::parse(crate::client::KUBECONFIG, "".as_ref()).unwrap();
+        let (relay, listener) =
+            (Arc::new(Relay::new(remote, 0).unwrap()), super::super::listen(Some(0)).await.unwrap());
+        let (address, code) =
+            (listener.local_addr().unwrap(), relay.sign_in.link().split_once('=').unwrap().1.to_owned());
+        tokio::spawn(super::super::serve(listener, relay));
+        let ask = async |line: &str, headers: &str, body: &str| {
+            let (mut stream, mut answer) = (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
+            let request = format!(
+                "{line} HTTP/1.1\r\n{headers}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            stream.write_all(request.as_bytes()).await.unwrap();
+            stream.read_to_string(&mut answer).await.unwrap();
+            answer
+        };
+        let (own, sign_in) = ("host: 127.0.0.1:1", json!({"code": code}).to_string());
+        assert!(ask("GET /ui/", own, "").await.contains("<!doctype html>"));
+        assert!(ask("GET /version", own, "").await.contains(" 401 "));
+        assert!(ask("POST /ui/sign-in", "host: other.test", &sign_in).await.contains(" 403 "));
+        assert!(
+            ask("POST /ui/sign-in", &format!("{own}\r\norigin: http://127.0.0.1:2"), &sign_in).await.contains(" 403 ")
+        );
+        let signed_in: Value =
+            serde_json::from_str(ask("POST /ui/sign-in", own, &sign_in).await.lines().last().unwrap()).unwrap();
+        assert!(ask("POST /ui/sign-in", own, &sign_in).await.contains(" 401 "), "a code works once");
+        let with_key = |key: &str| format!("{own}\r\nauthorization: Bearer {key}");
+        assert!(ask("GET /version", &with_key(&code), "").await.contains(" 401 "));
+        assert!(
+            ask("GET /version", &with_key(signed_in["key"].as_str().unwrap()), "")
+                .await
+                .contains("skein-unreachable: true")
+        );
+    }
+}

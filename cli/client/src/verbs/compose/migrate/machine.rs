@@ -1,0 +1,235 @@
+//! What `migrate` finds out about this machine, and does to its Docker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde_json::Value;
+use skein_compose::plan::{Contents, DockerVolume, Migration, Request};
+use skein_compose::{Cluster, Project, familiar};
+use skein_folders::{Disk, survey};
+use skein_values::json::elements;
+use skein_values::size;
+use skein_values::volumes::room_for;
+
+use super::super::images::docker;
+use super::super::warn;
+use crate::client::{Client, ClientError, encode};
+use crate::failure::Failure;
+use crate::verbs::image::{no_docker, overview};
+
+/// How many files of an original are looked at for a change, at each `up`.
+const MAX_CHECKED_ENTRIES: u64 = 20_000;
+/// The types of the file systems of NFS, SMB and Ceph, as `statfs` has them.
+const SHARES: [i64; 5] = [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
+/// How long a second machine may take to copy the project's images, and how often that is looked at.
+const IMAGES_TIMEOUT: Duration = Duration::from_secs(300);
+const IMAGES_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the leader may take to note that a new claim is replicated, and how often that is tried.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a path has.
+pub(super) fn contents(path: &Path) -> Result<Contents, String> {
+    let real = path.canonicalize().map_err(|error| error.to_string())?;
+    let kind = nix::sys::statfs::statfs(&real).map_err(|error| error.to_string())?.filesystem_type();
+    if SHARES.iter().any(|share| i128::from(*share) == i128::from(kind.0)) {
+        return Ok(Contents { is_remote: true, ..Contents::default() });
+    }
+    let found = survey(&real, u64::MAX).map_err(|error| error.to_string())?;
+    let skein_folders::Survey { bytes, entries, socket, mount, .. } = found;
+    Ok(Contents { bytes, entries, socket, mount, is_remote: false, writer: writer_of(&real) })
+}
+
+/// A program outside any container that has a file below a path open for writing. What cannot be read in `/proc` has ended, or is
+/// another user's.
+fn writer_of(path: &Path) -> Option<String> {
+    let root = |process: &Path| process.join("root").metadata().ok().map(|found| (found.dev(), found.ino()));
+    let own_root = root(Path::new("/proc/self"));
+    let writes = |file: fs::DirEntry| {
+        let may_write = file.metadata().is_ok_and(|link| link.mode() & 0o200 != 0);
+        may_write && fs::read_link(file.path()).is_ok_and(|target| target.starts_with(path))
+    };
+    let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).filter(|it| !it.is_symlink());
+    let found = processes.find(|process| {
+        root(process) == own_root && fs::read_dir(process.join("fd")).is_ok_and(|files| files.flatten().any(writes))
+    })?;
+    let name = fs::read_to_string(found.join("comm")).ok()?;
+    Some(format!("{} (pid {})", name.trim(), found.file_name()?.display()))
+}
+
+/// When anything below a path was last modified; `None`: it does not exist.
+pub(super) fn modified_ms(path: &Path, max_entries: u64) -> Result<Option<u64>, Failure> {
+    match survey(path, max_entries) {
+        Ok(found) => Ok(Some(found.modified_ms)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Failure::new(error)),
+    }
+}
+
+/// Whether all these claims were copied, and their originals are still as they were then.
+pub(super) fn are_unchanged(cluster: &Cluster, claims: &BTreeSet<String>) -> bool {
+    let originals = cluster.originals().into_iter().filter(|original| claims.contains(&original.claim));
+    let is_same = |it: &skein_compose::Original| {
+        modified_ms(&it.path, u64::MAX).is_ok_and(|now| now.unwrap_or(0) == it.modified_ms)
+    };
+    originals.filter(is_same).count() == claims.len()
+}
+
+/// Says which originals were edited after they had moved. Those that this user cannot read are left out.
+pub(in crate::verbs::compose) fn warn_of_changed_originals(cluster: &Cluster) {
+    for original in cluster.originals() {
+        if modified_ms(&original.path, MAX_CHECKED_ENTRIES).is_ok_and(|now| now > Some(original.modified_ms)) {
+            warn(format!(
+                "{} has changed since it moved to the volume {}, and no service sees that; copy edits in with skein compose cp",
+                original.path.display(),
+                original.claim
+            ));
+        }
+    }
+}
+
+/// Leaves a note beside an original. Without it the data is as safe, so a failure only warns.
+pub(super) fn write_note(note: &Path, claim: &str) {
+    let text = format!(
+        "What is beside this note has moved to skein's volume {claim}, and no longer changes here.\n\
+         To edit a file there: skein compose cp\nTo bring the data back for Docker: sudo skein compose migrate --back\n"
+    );
+    match fs::write(note, text) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => warn(format!("{}: {error}", note.display())),
+        _ => {}
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct InspectedVolume {
+    name: String,
+    driver: String,
+    mountpoint: PathBuf,
+    options: Option<BTreeMap<String, String>>,
+}
+
+/// The folders of those of Docker's volumes that are plain folders.
+pub(super) async fn mount_points(volumes: &[DockerVolume]) -> Result<BTreeMap<String, PathBuf>, Failure> {
+    if volumes.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let words = Vec::from_iter(["volume", "inspect", "--"].into_iter().chain(volumes.iter().map(|one| &*one.name)));
+    let printed = docker(&words).await.map_err(|error| no_docker(&error))?;
+    let found: Vec<InspectedVolume> = serde_json::from_str(&printed).map_err(|error| no_docker(&error.into()))?;
+    let is_plain = |one: &InspectedVolume| one.driver == "local" && one.options.as_ref().is_none_or(BTreeMap::is_empty);
+    Ok(found.into_iter().filter(is_plain).map(|one| (one.name, one.mountpoint)).collect())
+}
+
+/// The host paths that the pods of other namespaces have on this machine.
+pub(super) async fn foreign_paths(
+    client: &Client,
+    own: &str,
+    request: &Request,
+) -> Result<Vec<(String, PathBuf)>, Failure> {
+    let Some(machine) = &request.machine else { return Ok(Vec::new()) };
+    let pods = match client.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", encode(machine))).await {
+        Err(ClientError::Refused { code: 403, .. }) => Value::Null,
+        pods => pods?,
+    };
+    let mut paths = Vec::new();
+    for pod in elements(&pods["items"]) {
+        let Some(namespace) = pod["metadata"]["namespace"].as_str().filter(|namespace| *namespace != own) else {
+            continue;
+        };
+        let mounted = elements(&pod["spec"]["volumes"]).filter_map(|volume| volume["hostPath"]["path"].as_str());
+        paths.extend(mounted.map(|path| (namespace.to_owned(), path.into())));
+    }
+    Ok(paths)
+}
+
+/// Fails unless this machine has room for the first copy of each part.
+pub(super) fn check_room(client: &Client, planned: &Migration) -> Result<(), Failure> {
+    let Some(copies) = client.data_dir().map(|folder| folder.join("copies")) else { return Ok(()) };
+    need_room(&copies, planned.parts.iter().map(|part| room_for(part.bytes.unwrap_or(0))).sum())
+}
+
+/// Fails unless the disk of a folder has so much room.
+pub(super) fn need_room(folder: &Path, needed: u64) -> Result<(), Failure> {
+    let available = Disk::of(folder).map_err(Failure::new)?.available;
+    if needed <= available {
+        return Ok(());
+    }
+    let what = format!("the copies need {} in {}, and {} are free", size(needed), folder.display(), size(available));
+    Err(Failure::new(format!("{what}; nothing was stopped"))
+        .next("make room, or leave a folder where it is with --keep-path"))
+}
+
+/// Has the daemon begin a copy, once it knows that the claim is replicated.
+pub(super) async fn begin_fill(client: &Client, request: &Value) -> Result<(), Failure> {
+    let begun = Instant::now();
+    loop {
+        match client.post("/skein/v1/fill", request).await {
+            Err(ClientError::Refused { code: 422, .. }) if begun.elapsed() < NOTE_TIMEOUT => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            answer => return Ok(answer.map(drop)?),
+        }
+    }
+}
+
+/// Runs a command of Docker's for those of these containers that still exist.
+async fn for_containers(command: &[&str], names: &BTreeSet<String>) -> Result<(), Failure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let failed = |error: io::Error| Failure::new(format!("docker {} has failed: {error}", command[0]));
+    let listed = docker(&["ps", "--all", "--format={{.Names}}"]).await.map_err(failed)?;
+    // The newest comes first, and Compose makes a service after those that it needs.
+    let mut existing = Vec::from_iter(listed.lines().filter(|name| names.contains(*name)));
+    if command[0] == "start" {
+        existing.reverse();
+    }
+    for name in existing {
+        docker(&[command, &["--", name]].concat()).await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Stops a project's containers, dependents first, and also those that were started meanwhile.
+pub(super) async fn stop_containers(project: &str, known: &BTreeSet<String>) -> Result<(), Failure> {
+    let all = super::super::docker::containers().await.map_err(|error| no_docker(&error))?.into_iter();
+    let running = all.filter(|one| one.is_running && one.project.as_deref() == Some(project)).map(|one| one.name);
+    for_containers(&["stop"], &running.chain(known.iter().cloned()).collect()).await
+}
+
+pub(super) async fn start_containers(names: &BTreeSet<String>) -> Result<(), Failure> {
+    for_containers(&["start"], names).await
+}
+
+/// With the policy `always`, Docker starts a stopped container when the machine boots.
+pub(super) async fn set_restart(names: &BTreeSet<String>, policy: &str) -> Result<(), Failure> {
+    for_containers(&["update", "--restart", policy], names).await
+}
+
+/// Waits until another machine has the project's images that no registry has. Until then it would not survive this one.
+pub(super) async fn await_images(client: &Client, project: &Project, machine: &str) -> Result<(), Failure> {
+    if elements(&client.get("/api/v1/nodes").await?["items"]).count() < 2 {
+        return Ok(());
+    }
+    let used: BTreeSet<String> = project.services().iter().map(|service| familiar(&project.image(service))).collect();
+    let begun = Instant::now();
+    loop {
+        let mut rows = overview(client, &project.namespace(), None).await?.images;
+        rows.retain(|row| used.contains(&row.name) && row.origin != "pulled" && row.machines.iter().eq([machine]));
+        let Some(row) = rows.first() else { return Ok(()) };
+        if begun.elapsed() > IMAGES_TIMEOUT {
+            warn(format!(
+                "only {machine} has the image {}, so its services would not survive; see skein status",
+                row.name
+            ));
+            return Ok(());
+        }
+        tokio::time::sleep(IMAGES_INTERVAL).await;
+    }
+}

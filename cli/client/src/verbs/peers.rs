@@ -1,0 +1,106 @@
+//! `peers` and `leader`.
+
+use std::time::Duration;
+
+use skein_web::status::Place;
+use skein_wire::{LeaderInfo, PeerInfo};
+
+use super::status;
+use crate::args::look::Output;
+use crate::client::{Client, read};
+use crate::failure::Failure;
+use crate::screen::{Screen, print, print_items, printable};
+use crate::table::Table;
+use crate::units;
+
+/// Prints the leader, name first.
+///
+/// # Errors
+/// When no leader is known, or the daemon is unreachable.
+pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
+    let leader: LeaderInfo = read(client.get("/skein/v1/leader").await?)?;
+    // Values from a peer are untrusted.
+    let ends = Duration::try_from_secs_f64(leader.tenure_ends_in_seconds).unwrap_or_default();
+    let backed = if leader.quorate { "backed by most voters" } else { "not backed by most voters" };
+    print(&format!("{}  (term {}, {backed}, for another {})\n", leader.name, leader.term, units::short(ends)))
+}
+
+/// Prints the members.
+///
+/// # Errors
+/// When the daemon is unreachable.
+pub(crate) async fn peers(client: Client, output: Output) -> Result<(), Failure> {
+    let mut answer = client.get("/skein/v1/peers").await?;
+    let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
+    if output.is_json() {
+        return print_items(&peers);
+    }
+    let has_places = Place::differ(peers.iter().map(|peer| &peer.place));
+    let mut lines = peers_table(peers).lines();
+    // A user who may not ask for the status still gets the table.
+    if has_places && let Ok(status) = status::read(&client).await {
+        lines.extend(status::about_sites(&status).flat_map(status::paragraph).map(|line| printable(&line)));
+    }
+    Screen::stdout().print_lines(lines)
+}
+
+fn peers_table(peers: Vec<PeerInfo>) -> Table {
+    let mut table = Table::new(&["NAME", "STATE", "ROLE", "LEADER", "ADDRESS", "VERSION", "ID"]);
+    let has_places = Place::differ(peers.iter().map(|peer| &peer.place));
+    if has_places {
+        table.columns.extend(["SITE", "PATH", "TUNNEL", "ROUND TRIP"].map(str::to_owned));
+    }
+    let known = |text: String| if text.is_empty() { "-".to_owned() } else { text };
+    table.rows = peers
+        .into_iter()
+        .map(|peer| {
+            let leader = if peer.leader { "leader" } else { "-" }.to_owned();
+            let Place { site, roams, path, tunnel, round_trip_ms } = peer.place;
+            let role = if roams { format!("{}, roams", peer.role) } else { peer.role };
+            let mut row = vec![peer.name, peer.state, role, leader, known(peer.address), known(peer.version), peer.id];
+            if has_places {
+                let cells = [Some(site), path, tunnel, round_trip_ms.map(|ms| format!("{ms} ms"))];
+                row.extend(cells.map(|cell| known(cell.unwrap_or_default())));
+            }
+            row
+        })
+        .collect();
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn peer(state: &str) -> PeerInfo {
+        PeerInfo {
+            name: "n1".into(),
+            id: "x".into(),
+            address: String::new(),
+            addresses: Vec::new(),
+            state: state.into(),
+            leader: false,
+            version: String::new(),
+            role: "observer".into(),
+            place: Place::default(),
+        }
+    }
+
+    #[test]
+    fn a_relayed_peer_has_its_site_and_paths_shown() {
+        let (path, tunnel) = (Some("relay vps".to_owned()), Some("direct".to_owned()));
+        let place = Place { site: "home".into(), roams: false, path, tunnel, round_trip_ms: Some(41) };
+        let peer = PeerInfo { place, ..peer("alive") };
+        assert_eq!(json!(peer)["roundTripMs"], 41);
+        assert_eq!(peers_table(vec![peer]).rows[0][7..], ["home", "relay vps", "direct", "41 ms"]);
+    }
+
+    #[test]
+    fn what_is_not_known_of_a_peer_is_shown_as_such() {
+        let peer = peer("down");
+        let lines = peers_table(vec![peer]).lines();
+        assert_eq!(lines[1].split_whitespace().collect::<Vec<_>>(), ["n1", "down", "observer", "-", "-", "-", "x"]);
+    }
+}

@@ -1,0 +1,58 @@
+//! What the daemon and its clients must agree on: the answers of skein's own routes, names and limits. A client needs nothing else of
+//! the daemon. The status is in `skein-web`, and the history in `skein-history`.
+
+pub mod images;
+pub mod sync;
+
+use serde::{Deserialize, Serialize};
+use skein_web::status::Place;
+
+/// The largest request body, in bytes: as much as Kubernetes takes.
+pub const BODY_LIMIT: usize = 3 << 20;
+/// The Unix socket's name in the data directory.
+pub const SOCKET_FILE: &str = "skein.sock";
+/// The most invitations that one member has open at a time; one more is refused.
+pub const MAX_INVITATIONS: usize = 64;
+/// The file that a data directory has once it belongs to a cluster.
+pub const CLUSTER_FILE: &str = "cluster.json";
+
+/// A peer as `skein peers` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerInfo {
+    /// Its name.
+    pub name: String,
+    /// Its node id.
+    pub id: String,
+    /// The address that it is reached at; empty when none is known.
+    pub address: String,
+    /// All its addresses, of which this node may reach only some.
+    #[serde(default)]
+    pub addresses: Vec<String>,
+    /// `alive`, `down`, `asleep`, `left`, `removed`, `unvouched`, or `refused`: temporarily ignored after repeated protocol
+    /// violations.
+    pub state: String,
+    /// Whether it leads now.
+    pub leader: bool,
+    /// Its daemon's version; empty when it did not report one yet.
+    pub version: String,
+    /// `member` or `observer`.
+    pub role: String,
+    /// Its site, and the way there.
+    #[serde(flatten)]
+    pub place: Place,
+}
+
+/// The leader as `skein leader` shows it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LeaderInfo {
+    /// Its name.
+    pub name: String,
+    /// Its node id.
+    pub id: String,
+    /// The term it leads in.
+    pub term: u64,
+    /// Whether more than half of the voters back it.
+    pub quorate: bool,
+    /// How long it still leads, in seconds.
+    pub tenure_ends_in_seconds: f64,
+}
