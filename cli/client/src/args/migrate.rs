@@ -37,6 +37,7 @@ pub(crate) struct MigrateFlags {
 
 impl MigrateFlags {
     /// The flags of the `up` that follows.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only migrate needs it"))]
     pub(crate) fn deploying(&self) -> Deploying {
         Deploying { adopt: self.adopt, ignore: self.ignore.clone(), ..Deploying::default() }
     }

@@ -109,6 +109,7 @@ impl Typed<'_> {
     }
 
     /// Stops the services of all profiles.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only migrate needs it"))]
     pub(super) async fn stop_all(&mut self) -> Result<(), Failure> {
         let services = plan::select(&self.cluster, Known::Name, &[], Along::Nothing)?;
         if services.is_empty() { Ok(()) } else { self.stop_services(&services, None).await }
