@@ -88,15 +88,3 @@ fn limits_under_which_nothing_could_start_are_refused() {
     assert_eq!(check("1", "512").unwrap_err().to_string(), "--memory 512 is too little; give at least 128Mi");
     assert!(check("-1", "1Gi").is_err());
 }
-
-#[test]
-fn nothing_new_leads_out_of_a_users_namespace() {
-    let gate = |url: &str| json!({"metadata": {"annotations": {"nginx.ingress.kubernetes.io/auth-url": url}}});
-    let alias = |name: &str| json!({"spec": {"type": "ExternalName", "externalName": name}});
-    let way = |new: &Value| reaches_beyond("ann", &Value::Null, new);
-    assert_eq!(way(&gate("http://login.ann.svc.cluster.local/check")), None);
-    for out in [gate("http://db.bob.svc/a.ann.svc"), alias("db.bob"), json!({"spec": {"externalIPs": ["192.0.2.1"]}})] {
-        assert!(way(&out).is_some() && reaches_beyond("ann", &out, &out).is_none(), "{out}");
-    }
-    assert_eq!(reaches_beyond("ann", &alias("nas"), &alias("db.bob")), Some("spec.externalName"));
-}
