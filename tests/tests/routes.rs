@@ -136,7 +136,9 @@ fn ask(api: &Api, connection: &mut Connection, probe: &Probe) -> std::io::Result
     let mut stream = api.connect(TIMEOUT)?;
     let mut answer = api.open_on(&mut stream, &probe.path, TIMEOUT)?;
     // It ends by a timeout.
-    while let (200, Ok(Some(piece))) = (answer.status, stream.more(LISTEN)) {
+    while answer.status == 200
+        && let Ok(Some(piece)) = stream.more(LISTEN)
+    {
         answer.body.extend(piece);
     }
     Ok(answer)

@@ -145,6 +145,9 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
     let mut rights = Rights { policy: &known.policy, user, known: BTreeMap::new() };
     let is_whole = Query::parse(call.uri.query())?.get("only") != Some("machines");
     let mut overview = backend.overview().await?;
+    for checkup in overview.checkups.values_mut() {
+        checkup.keep_visible(|namespace| rights.may_list(&PODS, namespace));
+    }
     let mut facts = Facts {
         now_ms: now_ms(),
         machine: std::mem::take(&mut overview.name),

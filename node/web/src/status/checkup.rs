@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skein_values::image::namespace_of;
 use skein_values::shares::Server;
 
 /// From this many per cent on, a file system may need a look.
@@ -60,6 +61,22 @@ pub struct Checkup {
     pub repairs: BTreeMap<String, u64>,
     /// The file servers of its pods that it does not reach.
     pub dead_servers: Vec<DeadServer>,
+}
+
+impl Checkup {
+    /// Leaves out the findings that name a volume or an image of a namespace which the reader may not see. The empty name stands for all.
+    pub fn keep_visible(&mut self, mut may_see: impl FnMut(&str) -> bool) {
+        if may_see("") {
+            return;
+        }
+        // These are sentences about anybody's deleted data.
+        self.trash_faults.clear();
+        self.image_faults.retain(|fault| fault.split([' ', '"', '(']).filter_map(namespace_of).all(&mut may_see));
+        let mut is_visible = |volume: &str| volume.split_once('/').is_some_and(|(namespace, _)| may_see(namespace));
+        self.repairs.retain(|volume, _| is_visible(volume));
+        self.second_folders.retain(|folder| is_visible(&folder.claim));
+        self.set_aside.retain(|kept| kept.volume.as_deref().is_none_or(&mut is_visible));
+    }
 }
 
 /// A file server that a machine does not reach.
@@ -165,5 +182,31 @@ impl Fill {
             return Some(super::Level::Error);
         }
         (self.percent >= TIGHT_PERCENT && free_bytes < AMPLE_BYTES).then_some(super::Level::Warning)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_of_one_namespace_is_told_of_no_others_volumes_or_images() {
+        let of = |namespaces: &[&str]| {
+            let volumes = || namespaces.iter().map(|namespace| format!("{namespace}/data"));
+            let folder = |claim| SecondFolder { claim, path: String::new(), home: String::new() };
+            Checkup {
+                image_faults: volumes().map(|name| format!("No machine has skein.internal/{name}:1.")).collect(),
+                repairs: volumes().map(|volume| (volume, 1)).collect(),
+                second_folders: volumes().map(folder).collect(),
+                set_aside: volumes().map(|volume| SetAside { volume: Some(volume), path: String::new() }).collect(),
+                ..Checkup::default()
+            }
+        };
+        let whole = Checkup { trash_faults: vec!["exam/data is busy".into()], ..of(&["ann", "exam"]) };
+        let mut seen = whole.clone();
+        seen.keep_visible(|_| true);
+        assert_eq!(seen, whole);
+        seen.keep_visible(|namespace| namespace == "ann");
+        assert_eq!(seen, of(&["ann"]));
     }
 }
