@@ -232,3 +232,16 @@ fn up_waits_for_what_others_need_and_not_for_an_old_pod() {
     );
     assert_eq!(progress::survival(&world.cluster())[1], "db is tied to shed by the volume data, which has no copy.");
 }
+
+#[test]
+fn a_port_that_somebody_else_has_is_not_given_as_the_services_address() {
+    let mut world = World::default();
+    world.up(&Folder::with(&[("compose.yaml", "services: {web: {image: a, ports: ['8080:80']}}")]));
+    let service = world.get("Service", "web--ports");
+    service["metadata"]["annotations"]["skein.dev/waits-for-ports"] = "tcp/8080".into();
+    service["spec"]["ports"][0]["nodePort"] = 30123.into();
+    assert_eq!(
+        progress::addresses(&world.cluster(), "attic"),
+        [["web", "http://192.168.1.1:30123 (or any other machine)"]]
+    );
+}
