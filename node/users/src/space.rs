@@ -8,7 +8,6 @@
 
 use serde_json::{Value, json};
 use skein_values::compose::PROJECT_LABEL;
-use skein_values::json::elements;
 use skein_values::quantity::Quantity;
 
 use crate::list::List;
@@ -303,26 +302,6 @@ impl Space {
 #[must_use]
 pub fn namespaces_of(user: Option<&str>) -> Value {
     user.map_or_else(|| without(USER_LABEL), |user| json!({"matchLabels": {USER_LABEL: user}}))
-}
-
-/// The field by which a Service or an Ingress of a user's namespace would newly reach beyond it, if there is one. The Ingress proxy gets
-/// past every user's NetworkPolicy, and an external address takes the traffic of whoever has it. `old` is null for a new object.
-#[must_use]
-pub fn reaches_beyond(namespace: &str, old: &Value, new: &Value) -> Option<&'static str> {
-    let before = ways_out(namespace, old);
-    ways_out(namespace, new).into_iter().find(|way| !before.contains(way)).map(|(field, _)| field)
-}
-
-fn ways_out<'a>(namespace: &str, object: &'a Value) -> Vec<(&'static str, &'a Value)> {
-    let spec = &object["spec"];
-    let annotations = object["metadata"]["annotations"].as_object().into_iter().flatten();
-    // `http://SERVICE.NAMESPACE.svc…`
-    let is_foreign = |url: &&Value| url.as_str().and_then(|url| url.split('.').nth(1)) != Some(namespace);
-    let gates = annotations.filter(|(key, _)| key.ends_with("/auth-url")).map(|(_, url)| url).filter(is_foreign);
-    let mut ways = Vec::from_iter(gates.map(|url| ("an auth-url of another namespace", url)));
-    ways.extend((spec["type"] == "ExternalName").then_some(("spec.externalName", &spec["externalName"])));
-    ways.extend(elements(&spec["externalIPs"]).map(|address| ("spec.externalIPs", address)));
-    ways
 }
 
 fn without(label: &str) -> Value {

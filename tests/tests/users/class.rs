@@ -82,7 +82,6 @@ fn guards(terminal: &Terminal<'_>) -> Outcome<()> {
         ("create rolebinding more --clusterrole admin --user s7", "cannot create resource \"rolebindings\""),
         (&format!("run a --image bb:1 {critical}"), "exceeded quota: skein-user-critical"),
         (&format!("run a --image bb:1 {large}"), "exceeded quota: skein-user"),
-        ("create service externalname db --external-name db.s1.svc.cluster.local", "could lead to other users' pods"),
     ] {
         terminal.refuses(&format!("as s7 kubectl {command}"), why)?;
     }
