@@ -286,7 +286,7 @@ pub(crate) struct DaemonFlags {
     /// The container runtime [default: auto]
     #[arg(long, env = "SKEIN_RUNTIME", hide_env_values = true, value_enum, value_name = RUNTIMES, hide_possible_values = true)]
     pub(crate) runtime: Option<Runtime>,
-    /// The Docker engine's address, such as unix:///var/run/docker.sock [default: $DOCKER_HOST, or the usual socket]
+    /// The engine's address, such as unix:///var/run/docker.sock [default: $DOCKER_HOST, or the socket of Docker or Podman]
     #[arg(long, env = "SKEIN_DOCKER_HOST", hide_env_values = true, value_name = "URL")]
     pub(crate) docker_host: Option<String>,
     /// A new cluster's address range for pods and Services, such as 10.32.0.0/12 [default: a free range]
@@ -420,7 +420,7 @@ pub(crate) enum TokenVerb {
 /// Flags of `demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoFlags {
-    /// The container runtime; auto uses Docker if an engine responds
+    /// The container runtime; auto uses Docker or Podman if there is one
     #[arg(long, value_enum, default_value = "auto", value_name = RUNTIMES, hide_possible_values = true)]
     pub(crate) runtime: Runtime,
 }
@@ -458,11 +458,11 @@ impl Role {
 /// A container runtime, as written on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Runtime {
-    /// Docker, or an engine with a compatible API
+    /// Docker or Podman
     Docker,
     /// Processes of the host, without isolation
     Process,
-    /// Docker if an engine answers, else processes
+    /// Docker or Podman if there is one, else processes
     Auto,
 }
 

@@ -1,11 +1,11 @@
-//! One host's Docker engine: started in the host's namespace on directories of its own, and asked over its socket what
+//! One host's engine, Docker or Podman: started in the host's namespace on directories of its own, and asked over its socket what
 //! it runs. Tests read container state from here, never from skein.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -29,7 +29,10 @@ const PEACE: Duration = Duration::from_secs(8);
 /// How long an engine may take to end, with all that it runs: it gives its containers ten seconds.
 const STOP: Duration = Duration::from_secs(30);
 
-/// A running dockerd; killed when dropped, unless it was let go.
+/// Starts Podman. A host whose directory has this script runs that.
+const PODMAN: &str = include_str!("../support/podman");
+
+/// A running engine; killed when dropped, unless it was let go.
 pub struct Engine {
     process: Process,
     directory: PathBuf,
@@ -72,28 +75,11 @@ impl Engine {
     /// Starts an engine for the host whose files are in `directory`. It takes some seconds until it answers.
     ///
     /// # Errors
-    /// When dockerd cannot be started.
+    /// When it cannot be started.
     pub fn start(netns: &Netns, directory: &Path) -> Outcome<Self> {
         std::fs::create_dir_all(directory)?;
-        let config = directory.join("daemon.json");
-        let has_snapshotter = std::env::var_os("SKEIN_CONTAINERD_STORE").is_some();
-        std::fs::write(
-            &config,
-            if has_snapshotter { r#"{"features":{"containerd-snapshotter":true}}"# } else { "{}" },
-        )?;
         let log = File::create(directory.join("engine.log"))?;
-        let process = netns
-            .command("dockerd")
-            .arg("--config-file")
-            .arg(&config)
-            .arg("--data-root")
-            .arg(directory.join("data"))
-            .arg("--exec-root")
-            .arg(directory.join("exec"))
-            .arg("--pidfile")
-            .arg(directory.join("engine.pid"))
-            .arg("--host")
-            .arg(format!("unix://{}", socket(directory).display()))
+        let process = command(netns, directory)?
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -103,6 +89,19 @@ impl Engine {
         let process = Process::of(process);
         process.note(&noted(directory))?;
         Ok(Self { process, directory: directory.to_owned(), stands: false })
+    }
+
+    /// Makes Podman the engine of the host whose files are in `directory`.
+    ///
+    /// # Errors
+    /// When the directory cannot be written.
+    pub fn choose_podman(directory: &Path) -> Outcome<()> {
+        Ok(std::fs::write(directory.join("podman"), PODMAN)?)
+    }
+
+    /// Whether it is Podman.
+    pub fn is_podman(&self) -> bool {
+        self.directory.join("podman").exists()
     }
 
     /// The engine that an earlier program started for the host whose files are in `directory` and let go; `None` when there
@@ -139,9 +138,8 @@ impl Engine {
     /// # Errors
     /// When the engine fails.
     pub fn import(&self, name: &str, image: &[u8], changes: &[&str]) -> Outcome<()> {
-        let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
         let changes: String = changes.iter().map(|change| format!("&changes={}", encode(change))).collect();
-        let path = format!("/images/create?fromSrc=-&repo={}&tag={tag}{changes}", encode(repository));
+        let path = format!("/images/create?fromSrc=-&repo={}{changes}", encode(name));
         let headers = [("Content-Type", "application/x-tar")];
         let request = Request { method: "POST", path: &path, headers: &headers, body: image };
         accepted(Connection::unix(&self.socket())?.call(&request, ANSWER)?, "importing the image").map(|_| ())
@@ -170,12 +168,12 @@ impl Engine {
         let begun = Instant::now();
         loop {
             if let Some(end) = self.process.ended()? {
-                return Err(Failure::new(format!("dockerd ended with {end}: {}", self.log_end())));
+                return Err(Failure::new(format!("the engine ended with {end}: {}", self.log_end())));
             }
             if self.call("GET", "/_ping", None).is_ok_and(|answer| answer.status == 200) {
                 return Ok(());
             }
-            ensure(begun.elapsed() < START, || format!("dockerd does not answer: {}", self.log_end()))?;
+            ensure(begun.elapsed() < START, || format!("the engine does not answer: {}", self.log_end()))?;
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -302,6 +300,24 @@ impl Drop for Engine {
     }
 }
 
+fn command(netns: &Netns, directory: &Path) -> Outcome<Command> {
+    if directory.join("podman").exists() {
+        let mut command = netns.command("sh");
+        command.arg(directory.join("podman")).arg(directory);
+        return Ok(command);
+    }
+    let config = directory.join("daemon.json");
+    let has_snapshotter = std::env::var_os("SKEIN_CONTAINERD_STORE").is_some();
+    std::fs::write(&config, if has_snapshotter { r#"{"features":{"containerd-snapshotter":true}}"# } else { "{}" })?;
+    let mut command = netns.command("dockerd");
+    command.arg("--config-file").arg(&config);
+    for (flag, name) in [("--data-root", "data"), ("--exec-root", "exec"), ("--pidfile", "engine.pid")] {
+        command.arg(flag).arg(directory.join(name));
+    }
+    command.arg("--host").arg(format!("unix://{}", socket(directory).display()));
+    Ok(command)
+}
+
 /// Removes the engine state that a reboot would clear on the host in `directory`: sockets, pid files and container
 /// runtime state. Stale pids might name other processes.
 pub fn empty_runtime_directory(directory: &Path) {
@@ -324,12 +340,15 @@ pub fn stop_gently(directory: &Path) {
 
 /// The control groups of all containers that the lab's engines ever made and have not removed.
 pub fn control_groups(directory: &Path) -> Vec<PathBuf> {
-    let hosts = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let containers =
-        hosts.flat_map(|host| std::fs::read_dir(host.path().join("data/containers")).into_iter().flatten());
-    let ids: Vec<_> = containers.flatten().map(|entry| entry.file_name()).collect();
-    let controllers: Vec<_> = std::fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten().collect();
-    let groups = controllers.iter().flat_map(|c| ids.iter().map(move |id| c.path().join("docker").join(id)));
+    let entries = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut names = Vec::new();
+    for host in entries(directory) {
+        for (folder, prefix) in [("data/containers", "docker/"), ("data/overlay-containers", "libpod_parent/libpod-")] {
+            names.extend(entries(&host.path().join(folder)).map(|id| format!("{prefix}{}", id.file_name().display())));
+        }
+    }
+    let groups =
+        entries(Path::new("/sys/fs/cgroup")).flat_map(|root| names.iter().map(move |name| root.path().join(name)));
     groups.filter(|group| group.is_dir()).collect()
 }
 
@@ -367,7 +386,7 @@ fn container(listed: &Value) -> Container {
         id: text(&listed["Id"]),
         name: text(&listed["Names"][0]).trim_start_matches('/').to_owned(),
         state: text(&listed["State"]),
-        image: text(&listed["Image"]),
+        image: text(&listed["Image"]).trim_start_matches("docker.io/library/").to_owned(),
         labels: labels.map(|(key, value)| (key.clone(), text(value))).collect(),
     }
 }

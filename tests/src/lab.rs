@@ -121,13 +121,22 @@ impl Lab {
         Self::build(count, 0)
     }
 
+    /// As [`Lab::build`], with Podman on the first host.
+    ///
+    /// # Errors
+    /// As [`Lab::with_engines`].
+    pub fn with_podman(count: usize, bare: usize) -> Outcome<Self> {
+        check(count, bare)?;
+        Self::provision(leftovers::make_directory()?, count, bare, Some(1))
+    }
+
     /// Builds `count` hosts with an engine each, followed by `bare` hosts without one.
     ///
     /// # Errors
     /// As [`Lab::with_engines`].
     pub fn build(count: usize, bare: usize) -> Outcome<Self> {
         check(count, bare)?;
-        Self::provision(leftovers::make_directory()?, count, bare)
+        Self::provision(leftovers::make_directory()?, count, bare, podman_host()?)
     }
 
     /// As [`Lab::build`], in a directory that was chosen for it. [`Lab::detach`] makes it outlive this process.
@@ -137,7 +146,7 @@ impl Lab {
     pub fn build_in(directory: &Path, count: usize, bare: usize) -> Outcome<Self> {
         check(count, bare)?;
         leftovers::claim(directory)?;
-        Self::provision(directory.to_owned(), count, bare)
+        Self::provision(directory.to_owned(), count, bare, podman_host()?)
     }
 
     /// Opens the lab that another process built in `directory` and detached. Dropping it leaves the lab running.
@@ -171,7 +180,7 @@ impl Lab {
         self.detached = true;
     }
 
-    fn provision(directory: PathBuf, count: usize, bare: usize) -> Outcome<Self> {
+    fn provision(directory: PathBuf, count: usize, bare: usize, podman: Option<usize>) -> Outcome<Self> {
         let begun = Instant::now();
         let lan = Netns::create(leftovers::namespace_name(&directory, "lan"));
         let lan = lan.inspect_err(|_| leftovers::remove(&directory))?;
@@ -181,6 +190,9 @@ impl Lab {
         netns::ip(&format!("-n {} link set br0 up", lab.lan.name()))?;
         for number in 1..=count + bare {
             lab.add_host(number)?;
+        }
+        for host in lab.hosts.iter().filter(|host| Some(host.number) == podman) {
+            Engine::choose_podman(&host.directory)?;
         }
         lab.start_engines(count)?;
         say(&format!("   {} hosts, {count} engines after {:.1} s", count + bare, begun.elapsed().as_secs_f64()));
@@ -350,6 +362,12 @@ impl Drop for Lab {
 /// When it cannot be started.
 pub fn output(command: &mut Command) -> Outcome<std::process::Output> {
     command.output().map_err(|e| Failure::new(format!("{command:?}: {e}")))
+}
+
+/// The host that `SKEIN_PODMAN_HOST` gives Podman in place of Docker.
+fn podman_host() -> Outcome<Option<usize>> {
+    let Ok(number) = std::env::var("SKEIN_PODMAN_HOST") else { return Ok(None) };
+    number.parse().map(Some).map_err(|_| Failure::new(format!("SKEIN_PODMAN_HOST is {number:?}; give a host's number")))
 }
 
 /// Checks the prerequisites and the size of a lab.

@@ -45,6 +45,7 @@ mod network;
 mod notify;
 mod operators;
 mod page;
+mod platforms;
 mod pod_accounts;
 mod programs;
 mod pure_crates;

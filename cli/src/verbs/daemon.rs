@@ -106,8 +106,10 @@ pub(super) async fn next_steps(client: &Client, data_dir: &Path, has_kubeconfig:
         machines => format!("{} is up, in a cluster of {machines} machines.", status.machine),
     }];
     if ClusterFile::load(data_dir).ok().flatten().is_some_and(|file| file.runtime.as_deref() == Some("process")) {
-        lines
-            .push("It runs pods as plain processes. For containers, start Docker and use --runtime docker.".to_owned());
+        lines.push(
+            "It runs pods as plain processes. For containers, start Docker or Podman and use --runtime docker."
+                .to_owned(),
+        );
     }
     let ui = if has_kubeconfig { "skein" } else { &skein };
     lines.extend([String::new(), format!("  Add a machine:  {skein} invite"), format!("  Deploy:         {deploy}")]);

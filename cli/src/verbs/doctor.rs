@@ -56,7 +56,9 @@ pub(crate) async fn run(named: Vec<String>, data_dir: Option<PathBuf>) -> Result
         let addresses = |peer: &PeerInfo| peer.addresses.iter().filter_map(|address| address.parse().ok()).collect();
         peers.extend(others.into_iter().map(|peer| (peer.name.clone(), addresses(&peer))));
     }
-    let has_chosen_processes = file.as_ref().is_some_and(|file| file.runtime.as_deref() == Some("process"));
+    let found_no_engine = file.as_ref().is_some_and(|file| file.found_no_engine);
+    let has_chosen_processes =
+        !found_no_engine && file.as_ref().is_some_and(|file| file.runtime.as_deref() == Some("process"));
     let settings = Settings {
         needs_docker: config.runtime == RuntimeKind::Docker
             || (config.runtime == RuntimeKind::Auto && !has_chosen_processes),
@@ -71,6 +73,10 @@ pub(crate) async fn run(named: Vec<String>, data_dir: Option<PathBuf>) -> Result
     let mut findings = progress::during("checking", Box::pin(skein_doctor::check(&settings))).await;
     if settings.peers.is_empty() && !of_sites.is_empty() {
         findings.retain(|finding| finding.topic != "peers");
+    }
+    if found_no_engine {
+        let text = "none was found at the first start, so pods run as plain processes until skein is started with --runtime docker";
+        findings.push(Finding { topic: "engine", level: Level::Problem, text: text.to_owned(), command: None });
     }
     findings.append(&mut of_sites);
     findings.append(&mut of_clocks);

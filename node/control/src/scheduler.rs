@@ -236,6 +236,7 @@ impl<'a> Room<'a> {
             let preference = Reverse(ask.needs.node_affinity.preference(&room.node.name, &room.node.labels));
             (
                 is_hopeless,
+                room.node.isolates(ask.needs),
                 ask.avoid == Some(room.node.id),
                 ranks.get(i).copied(),
                 of_group,

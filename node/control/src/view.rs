@@ -13,7 +13,7 @@ use skein_model::fitness::{Failure, Fault, Fitness, Part};
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::owner::Ownership;
 use skein_model::objects::spec::Spec;
-use skein_model::objects::taint::{Effect, Taint};
+use skein_model::objects::taint::{Effect, Taint, Toleration};
 use skein_model::objects::terminating::{Deletion, DeletionStep};
 use skein_model::objects::workload::PodSetSpec;
 use skein_model::runtime::Capacity;
@@ -133,6 +133,8 @@ pub struct View {
     pub next_orphan: Option<Instant>,
 }
 
+const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
+
 /// A node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeView {
@@ -162,6 +164,8 @@ pub struct NodeView {
     pub is_before_third: bool,
     /// Whether it runs one of the first three.
     pub is_before_fourth: bool,
+    /// Whether it has said that it has no pod network.
+    pub lacks_pod_network: bool,
     /// Whether its machine is shutting down, or has.
     pub is_shutting_down: bool,
     /// Its engine's capacity.
@@ -220,6 +224,14 @@ impl NodeView {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.lost && !self.is_shutting_down && self.reported && self.capacity.ready
+    }
+
+    /// Whether a pod would miss the pod network here: no Service would lead to it, and it would find none. Other nodes are preferred then,
+    /// unless it tolerates Kubernetes' taint for that.
+    #[must_use]
+    pub fn isolates(&self, needs: &PodNeeds) -> bool {
+        let tolerates = |toleration: &Toleration| toleration.covers(NETWORK_UNAVAILABLE, "", Effect::NoSchedule);
+        self.lacks_pod_network && !needs.host_network && !needs.tolerations.iter().any(tolerates)
     }
 
     /// The fault for which a new pod should go elsewhere. As in Kubernetes, a lack of memory keeps away only pods that request nothing.

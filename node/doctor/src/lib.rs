@@ -1,4 +1,5 @@
-//! Checks whether a machine can be a node, before or after it has joined, and says what mends each finding. It changes nothing.
+//! Checks whether a machine can be a node, before or after it has joined, and says what mends each finding. It tries what
+//! the node would do, and leaves nothing behind but a tiny image.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,6 +13,8 @@ mod firewall;
 mod machine;
 mod ports;
 
+pub use machine::engine_remedy;
+
 /// How long a program or the engine may take to answer. Those written in Python are slow on a small board.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
@@ -24,9 +27,9 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// Where it serves the API.
     pub api: SocketAddr,
-    /// Whether it runs its pods with Docker.
+    /// Whether it runs its pods with an engine, or should.
     pub needs_docker: bool,
-    /// Docker's address, unless it is the default.
+    /// The engine's address, unless that is found by itself.
     pub docker_host: Option<String>,
     /// Whether it belongs to a cluster.
     pub has_joined: bool,

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::statfs::{self, FsType};
-use skein_runtime::DockerClient;
+use skein_network::advice::{self, Package};
+use skein_runtime::{DockerClient, discovery};
 use tokio::time::timeout;
 
 use crate::{ANSWER_LIMIT, Finding, Level, Settings, output};
@@ -16,10 +17,16 @@ const LEAST_FREE_BYTES: u64 = 1 << 30;
 
 pub(crate) async fn kernel() -> Vec<Finding> {
     let problem = |why: String| Finding::new("kernel", Level::Problem, format!("there is no pod network: {why}"));
-    let mut found: Vec<Finding> = skein_network::requirements::missing().await.into_iter().map(problem).collect();
+    let mut found: Vec<Finding> = skein_network::requirements::failing().await.into_iter().map(problem).collect();
     if let Err(why) = skein_volumes::Host::check() {
-        let finding = Finding::new("kernel", Level::Note, format!("it can keep no replicated volumes: {why}"));
-        found.push(finding.mended_by("sudo apt install e2fsprogs mount && sudo modprobe -a fuse loop"));
+        let text = format!("it can keep no replicated volumes: {why}");
+        let tools = format!("sudo {}", advice::install(Package::FileSystemTools));
+        found.push(if advice::is_container() {
+            let devices = advice::modules("fuse loop", "/dev/fuse and the loop devices");
+            Finding::new("kernel", Level::Note, format!("{text}; {devices}. An unprivileged one can mount none"))
+        } else {
+            Finding::new("kernel", Level::Note, text).mended_by(format!("{tools} && sudo modprobe -a fuse loop"))
+        });
     }
     if found.is_empty() {
         let has_wireguard =
@@ -36,34 +43,54 @@ pub(crate) async fn engine(settings: &Settings) -> Vec<Finding> {
     if !settings.needs_docker {
         return vec![Finding::new("engine", Level::Ok, "pods run as plain processes")];
     }
-    let described = async {
-        let engine = DockerClient::new(settings.docker_host.as_deref()).map_err(|error| error.to_string())?;
-        timeout(ANSWER_LIMIT, engine.describe()).await.map_err(|_| "Docker does not answer".to_owned())?
+    let problem = |why: String| Finding::new("engine", Level::Problem, why);
+    let address = discovery::address(settings.docker_host.as_deref(), Some(&settings.data_dir));
+    let engine = match DockerClient::new(Some(&address)) {
+        Ok(engine) => engine,
+        Err(error) => return vec![problem(error.to_string())],
     };
-    match described.await {
-        Ok((version, limitations)) if limitations.is_empty() => {
-            let groups = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { 2 } else { 1 };
-            vec![Finding::new(
-                "engine",
-                Level::Ok,
-                format!("Docker {version}; limits are enforced by cgroup v{groups}"),
-            )]
-        }
-        Ok((_, limitations)) => {
-            limitations.into_iter().map(|why| Finding::new("engine", Level::Problem, why)).collect()
-        }
-        Err(why) => {
-            let is_installed = output("dockerd", &["--version"]).await.is_some();
-            let command =
-                if is_installed { "sudo systemctl enable --now docker" } else { "sudo apt install docker.io" };
-            vec![Finding::new("engine", Level::Problem, why).mended_by(command)]
-        }
+    let late = |_| Err(format!("the engine at {address} takes too long"));
+    let (name, limitations) = match timeout(ANSWER_LIMIT, engine.describe()).await.unwrap_or_else(late) {
+        Ok(described) => described,
+        Err(why) => return vec![problem(why).mended_by(engine_remedy(&settings.data_dir))],
+    };
+    let mut found: Vec<Finding> = limitations.into_iter().map(problem).collect();
+    if let Err(why) =
+        timeout(ANSWER_LIMIT, engine.try_start()).await.unwrap_or_else(|_| Err("it takes too long".into()))
+    {
+        let hint =
+            if advice::is_container() { "; this machine is a container, so its host must allow nesting" } else { "" };
+        found.push(problem(format!("{name} starts no container: {why}{hint}")));
     }
+    if found.is_empty() {
+        let groups = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { 2 } else { 1 };
+        found.push(Finding::new("engine", Level::Ok, format!("{name}; limits are enforced by cgroup v{groups}")));
+    }
+    found
+}
+
+/// The command that gives the node in `data_dir` an engine that answers.
+#[must_use]
+pub fn engine_remedy(data_dir: &Path) -> String {
+    let start = |unit: &str| format!("sudo systemctl enable --now {unit}");
+    if let Some(engine) = discovery::installed(Some(data_dir)) {
+        return start(engine.unit);
+    }
+    let install = advice::install(Package::Engine);
+    format!("sudo {install} && {}", start(if install.ends_with("podman") { "podman.socket" } else { "docker" }))
 }
 
 pub(crate) async fn clock() -> Finding {
     let is_synchronised = output("timedatectl", &["show", "--value", "--property=NTPSynchronized"]).await;
-    judge_clock(SystemTime::now(), is_synchronised.map(|answer| answer == "yes"))
+    let found = judge_clock(SystemTime::now(), is_synchronised.map(|answer| answer == "yes"));
+    if found.command.is_some() && advice::is_container() {
+        return Finding::new(
+            "clock",
+            found.level,
+            format!("{}; this is a container, so mend that on its host", found.text),
+        );
+    }
+    found
 }
 
 fn judge_clock(now: SystemTime, is_synchronised: Option<bool>) -> Finding {
@@ -76,7 +103,7 @@ fn judge_clock(now: SystemTime, is_synchronised: Option<bool>) -> Finding {
         Some(true) => finding(Level::Ok, "it is synchronised"),
         Some(false) => {
             finding(Level::Note, "it is not synchronised; CronJobs, tokens and certificates need it within a minute")
-                .mended_by("sudo apt install systemd-timesyncd && sudo timedatectl set-ntp true")
+                .mended_by(format!("sudo {} && sudo timedatectl set-ntp true", advice::install(Package::TimeClient)))
         }
         None => finding(Level::Note, "without systemd it is unknown whether it is synchronised"),
     }
@@ -103,8 +130,9 @@ fn judge_disk(data_dir: &Path, kind: FsType, free_bytes: u64) -> Finding {
                 .mended_by(elsewhere)
         }
         _ if free_bytes < LEAST_FREE_BYTES => {
+            let engine = discovery::installed(Some(data_dir)).map_or("docker", |engine| engine.client);
             finding(Level::Problem, &format!("has only {} MiB free", free_bytes >> 20))
-                .mended_by("sudo docker image prune")
+                .mended_by(format!("sudo {engine} image prune"))
         }
         _ => finding(Level::Ok, &format!("has {} GiB free", free_bytes >> 30)),
     }

@@ -1,4 +1,4 @@
-//! Trees of files on this machine: removing, measuring and copying them.
+//! Trees of files on this machine: removing, measuring, copying and labelling them.
 //!
 //! [`remove_tree`] is the only function of skein that removes a tree; `clippy.toml` forbids the library's. Whether the data of a deleted
 //! claim may go is decided in `skein-claims`.
@@ -6,6 +6,7 @@
 mod copy;
 mod mounts;
 mod remove;
+pub mod selinux;
 pub mod size;
 mod survey;
 

@@ -8,6 +8,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::advice::{self, Package};
+
 /// How long a program may take. The largest table that was tried takes 5 seconds on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
 /// The maximum stderr output included in an error, in bytes.
@@ -17,8 +19,8 @@ const COMPLAINT_BYTES: usize = 2000;
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     /// It is not installed.
-    #[error("there is no program `{0}` on this host; install it with `apt install {1}`")]
-    Missing(&'static str, &'static str),
+    #[error("there is no program `{0}` on this host; install it with `{install}`", install = advice::install(*.1))]
+    Missing(&'static str, Package),
     /// It ran and failed.
     #[error("`{program}` failed: {complaint}")]
     Failed {
@@ -29,22 +31,33 @@ pub enum CommandError {
     },
 }
 
-/// A program, and the Debian package that brings it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Program(pub(crate) &'static str, pub(crate) &'static str);
+impl CommandError {
+    /// Whether the kernel has refused a netlink message for its size.
+    pub(crate) fn is_too_long(&self) -> bool {
+        matches!(self, CommandError::Failed { complaint, .. } if complaint.contains("Message too long") || complaint.contains("Message too large"))
+    }
+}
 
-pub(crate) const NFT: Program = Program("nft", "nftables");
-pub(crate) const IPTABLES: Program = Program("iptables", "iptables");
+/// A program, and the package that brings it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Program(pub(crate) &'static str, pub(crate) Package);
+
+pub(crate) const NFT: Program = Program("nft", Package::Nftables);
+pub(crate) const IPTABLES: Program = Program("iptables", Package::Iptables);
+
+/// Looks a program up on the PATH and in the sbin directories.
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let administrative = ["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from);
+    std::env::split_paths(&path)
+        .chain(administrative)
+        .map(|directory| directory.join(program))
+        .find(|candidate| candidate.is_file())
+}
 
 impl Program {
-    /// Looks it up on the PATH and in Debian's sbin directories.
     pub(crate) fn find(self) -> Option<PathBuf> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let administrative = ["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from);
-        std::env::split_paths(&path)
-            .chain(administrative)
-            .map(|directory| directory.join(self.0))
-            .find(|candidate| candidate.is_file())
+        find(self.0)
     }
 
     /// Runs it to its end, in the network namespace of the thread that calls, with `input` on its stdin. The result is what it

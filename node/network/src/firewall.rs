@@ -9,7 +9,7 @@ use crate::command::{CommandError, IPTABLES, NFT};
 use crate::firewalld::Firewalld;
 use crate::flows::{self, Ways};
 use crate::plan::{DEVICE, GATEWAY, Plan};
-use crate::rules::{TABLE, Table};
+use crate::rules::{TABLE, Table, split};
 
 /// Our table's entry chain. If it has its rules, the table was not flushed.
 pub(crate) const ENTRY_CHAIN: &str = "nat-pre";
@@ -26,7 +26,7 @@ pub struct Firewall {
 }
 
 impl Firewall {
-    /// Applies `plan` to the table atomically. Established connections continue.
+    /// Applies `plan` to the table, atomically if the kernel takes it at once. Established connections continue.
     ///
     /// # Errors
     /// When `nft` fails. The next call writes the whole table.
@@ -38,9 +38,9 @@ impl Firewall {
             None => self.listed().await?,
         };
         let change = table.change_from(&old);
-        if !change.is_empty() && NFT.run(&["-f", "-"], &change).await.is_err() {
+        if !change.is_empty() && run_script(change).await.is_err() {
             // Another program has changed it, or an earlier release wrote it.
-            NFT.run(&["-f", "-"], &table.whole()).await?;
+            run_script(table.whole()).await?;
         }
         self.written = Some(table);
         self.firewalld.range = Some(plan.node.cluster);
@@ -85,7 +85,8 @@ impl Firewall {
             let arguments = [&["list", "chain"], &*Vec::from_iter(TABLE.split(' ')), &[ENTRY_CHAIN]].concat();
             let there = NFT.run(&arguments, "").await.is_ok_and(|chain| chain.contains("jump dispatch"));
             if !there {
-                NFT.run(&["-f", "-"], &table.whole()).await?;
+                // A part of it may have been written.
+                run_script(table.whole()).await.inspect_err(|_| self.written = None)?;
                 missing = true;
             }
         }
@@ -111,6 +112,19 @@ impl Firewall {
         }
         Ok(())
     }
+}
+
+/// Runs a script as one transaction, or else in as few parts as the kernel takes. After an error some parts may have been applied.
+async fn run_script(script: String) -> Result<(), CommandError> {
+    let mut parts = vec![script];
+    // Each part that fails is replaced by two smaller ones, so this ends.
+    while let Some(part) = parts.pop() {
+        if let Err(error) = NFT.run(&["-f", "-"], &part).await {
+            let [first, second] = error.is_too_long().then(|| split::halves(&part)).flatten().ok_or(error)?;
+            parts.extend([second, first]);
+        }
+    }
+    Ok(())
 }
 
 /// The rules that are missing from a filter table, as `iptables -S` lists it: each a chain and what follows it.

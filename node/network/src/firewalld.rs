@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use ipnet::Ipv4Net;
 
+use crate::advice::Package;
 use crate::command::{CommandError, NFT, Program};
 
-const FIREWALL_CMD: Program = Program("firewall-cmd", "firewalld");
+const FIREWALL_CMD: Program = Program("firewall-cmd", Package::Firewalld);
 /// The pause after firewalld has refused, or has not shown the range in its table. Its command is slow to start.
 const PAUSE: Duration = Duration::from_secs(30);
 

@@ -3,6 +3,7 @@
 //! This crate makes no decisions. The caller passes a [`plan::Plan`] as plain data, and the modules reconcile the
 //! kernel and files with it.
 
+pub mod advice;
 mod command;
 pub mod drill;
 pub mod firewall;

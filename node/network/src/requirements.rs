@@ -1,8 +1,17 @@
 //! Checks the host's prerequisites for the pod network.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
+use std::time::Duration;
 
-use crate::command::{IPTABLES, NFT};
+use ipnet::Ipv4Net;
+
+use crate::advice;
+use crate::command::{CommandError, IPTABLES, NFT};
+use crate::plan::{Backend, Name, Node, Outside, Plan, Protocol, Reach, Service, ServicePort};
+use crate::rules::{TABLE, Table};
+
+const TUN: &str = "/dev/net/tun";
 
 /// The oldest `nft` that is known to work. 0.9.8, which Debian 11 has, crashes on such tables.
 const OLDEST_NFT: (u32, u32, u32) = (1, 0, 1);
@@ -18,15 +27,83 @@ pub async fn missing() -> Vec<String> {
         Err(error) => missing.push(error.to_string()),
     }
     if IPTABLES.find().is_none() {
-        missing.push("there is no program `iptables` on this host; install it with `apt install iptables`".to_owned());
+        missing.push(CommandError::Missing(IPTABLES.0, IPTABLES.1).to_string());
     }
-    if !Path::new("/dev/net/tun").exists() && !Path::new("/sys/module/wireguard").exists() {
-        missing.push(
-            "there is neither /dev/net/tun nor WireGuard; load one with `modprobe wireguard` or `modprobe tun`"
-                .to_owned(),
-        );
+    if !Path::new(TUN).exists() && !has_wireguard() {
+        missing.push(format!("there is neither {TUN} nor WireGuard; {}", advice::modules("tun", TUN)));
     }
     missing
+}
+
+/// The same, and then what fails when it is tried. It changes nothing: the kernel checks a table with a Service, and takes it back.
+pub async fn failing() -> Vec<String> {
+    let mut failing = missing().await;
+    if !failing.is_empty() {
+        return failing;
+    }
+    // The message of `nft` goes on with the line that it is about.
+    let brief = |error: CommandError| error.to_string().lines().next().unwrap_or_default().to_owned();
+    let script = sample().map(|plan| Table::of(&plan).whole().replace(TABLE, "ip skein-trial"));
+    if let Some(script) = script
+        && let Err(error) = NFT.run(&["--check", "-f", "-"], &script).await
+    {
+        let advice = advice::modules("nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_numgen nft_fib_ipv4", "");
+        failing.push(format!("the kernel does not take its rules ({}); {advice}", brief(error)));
+    }
+    if let Err(error) = IPTABLES.run(&["-w", "5", "-S"], "").await {
+        failing.push(format!("{}; {}", brief(error), advice::modules("nft_compat", "")));
+    }
+    if let Err(error) = std::fs::File::options().read(true).write(true).open(TUN)
+        && !has_wireguard()
+    {
+        failing.push(format!("{TUN} cannot be opened ({error}); {}", advice::modules("tun", TUN)));
+    }
+    failing
+}
+
+fn has_wireguard() -> bool {
+    Path::new("/sys/module/wireguard").exists()
+}
+
+/// A node with a Service that needs most kinds of rules.
+fn sample() -> Option<Plan> {
+    let network = |second, bits| Ipv4Net::new(Ipv4Addr::new(10, second, 0, 0), bits).ok();
+    let endpoints =
+        [2, 3].map(|last| Backend { address: Ipv4Addr::new(10, 160, 0, last), port: 80, here: true }).into();
+    let service = Service {
+        name: Name::new("default/trial").ok()?,
+        address: Some(Ipv4Addr::new(10, 191, 0, 2)),
+        fixed_address: None,
+        external_addresses: Vec::new(),
+        ports: vec![ServicePort {
+            protocol: Protocol::Tcp,
+            port: 80,
+            node_port: Some(30080),
+            on_nodes: false,
+            endpoints,
+        }],
+        internal: Reach::Cluster,
+        external: Reach::Cluster,
+        source_ranges: Vec::new(),
+        affinity: Some(Duration::from_secs(60)),
+    };
+    let node = Node {
+        address: Ipv4Addr::new(10, 160, 0, 1),
+        subnet: network(160, 24)?,
+        cluster: network(160, 11)?,
+        services: network(191, 16)?,
+        mtu: 1420,
+        names_port: 53,
+    };
+    Some(Plan {
+        node,
+        peers: Vec::new(),
+        pods: Vec::new(),
+        services: vec![service],
+        host_ports: Vec::new(),
+        policies: Vec::new(),
+        outside: Outside::default(),
+    })
 }
 
 /// The problem with an `nft` that prints this version, if any.
@@ -46,6 +123,12 @@ fn too_old(output: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_that_is_tried_translates_addresses() {
+        let script = Table::of(&sample().expect("its values are valid")).whole();
+        assert!(script.contains("dnat") && script.contains("numgen"), "{script}");
+    }
 
     #[test]
     fn an_old_nft_is_named_with_what_to_do() {

@@ -1,6 +1,6 @@
 //! Generates the nftables table for a plan, and the script that turns one table into the next.
 //!
-//! The output is for `nft -f -`, which applies it atomically and is run elsewhere. Each part is documented where it is
+//! The output is for `nft -f -`, which applies it atomically, unless it must be `split`. Each part is documented where it is
 //! built: `base` has the static rules, `services`, `policies` and `internet` the rest. `nft list table ip skein` shows the same
 //! names.
 
@@ -8,6 +8,7 @@ mod base;
 mod internet;
 mod policies;
 mod services;
+pub(crate) mod split;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

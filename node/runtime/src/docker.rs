@@ -1,15 +1,17 @@
-//! Containers of a Docker engine, or of one that speaks its API from version 1.41 on, such as Podman's. Several nodes
+//! Containers of Docker from API version 1.41 on, or of Podman, whose differences `podman` lists. Several nodes
 //! may share one engine: only containers that carry the labels of this cluster and this node are listed or touched.
 //!
 //! A container that shares another one's network (`network_of`) can publish no ports: the one that holds the network publishes
 //! those of the whole pod. With a pod network, that is a separate sandbox, which publishes nothing: see `sandbox`.
 
+mod api;
 mod builtin;
 mod cgroups;
 mod client;
 mod compose;
 mod connection;
 mod container;
+mod create;
 mod extras;
 mod fill;
 mod folders;
@@ -25,9 +27,12 @@ mod mounts;
 mod name_files;
 mod nfs;
 mod pause;
+mod podman;
 mod published;
+mod request;
 mod resolver;
 mod sandbox;
+mod selinux;
 mod session;
 mod sharing;
 mod termination;
@@ -40,13 +45,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::errors::Error;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{
-    CreateContainerOptions, InspectContainerOptions, ListContainersOptions, RemoveContainerOptions,
-    StartContainerOptions, StopContainerOptions,
+    InspectContainerOptions, ListContainersOptions, RemoveContainerOptions, StartContainerOptions, StopContainerOptions,
 };
 use futures::{StreamExt as _, stream};
 use skein_model::runtime::network::PodNetwork;
@@ -55,9 +58,9 @@ use skein_model::runtime::{
     RuntimeEvent,
 };
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use self::api::Api;
 use self::cgroups::Group;
 pub use self::client::{DockerClient, ListedContainer};
 use self::connection::Connection;
@@ -107,8 +110,7 @@ pub(super) struct DockerEngine {
     is_rootless: AtomicBool,
     lacks_cgroups: AtomicBool,
     pub(super) ignores_memory_limits: AtomicBool,
-    /// Whether it is Podman, and whether its processes are not seen from here.
-    is_podman: AtomicBool,
+    /// Whether its processes are not seen from here.
     is_remote: AtomicBool,
 }
 
@@ -134,7 +136,6 @@ impl DockerEngine {
             is_rootless: AtomicBool::new(false),
             lacks_cgroups: AtomicBool::new(false),
             ignores_memory_limits: AtomicBool::new(false),
-            is_podman: AtomicBool::new(false),
             is_remote: AtomicBool::new(false),
         })
     }
@@ -174,7 +175,7 @@ impl DockerEngine {
         Ok(None)
     }
 
-    async fn inspect(&self, docker: &Docker, name: &str) -> Result<Option<ContainerInspectResponse>, String> {
+    async fn inspect(&self, docker: &Api, name: &str) -> Result<Option<ContainerInspectResponse>, String> {
         match docker.inspect_container(name, None::<InspectContainerOptions>).await {
             Ok(found) => Ok(Some(found)),
             Err(error) if messages::is_missing(&error) => Ok(None),
@@ -184,11 +185,11 @@ impl DockerEngine {
 
     fn is(&self, found: &ContainerInspectResponse, id: &ContainerRef) -> bool {
         let labels = found.config.as_ref().and_then(|config| config.labels.as_ref());
-        self.owner.container(labels).as_ref() == Some(id)
+        self.owner.container(labels).as_ref() == Some(id) && !podman::is_retired(found)
     }
 
     /// The pod's address: its own, or that of the container whose network it shares.
-    async fn address_of(&self, docker: &Docker, found: &ContainerInspectResponse) -> Option<String> {
+    async fn address_of(&self, docker: &Api, found: &ContainerInspectResponse) -> Option<String> {
         match container::address(found) {
             (ip, None) => ip,
             (_, Some(other)) => container::address(&self.inspect(docker, &other).await.ok()??).0,
@@ -205,7 +206,10 @@ impl DockerEngine {
         self.address_of(&docker, found).await.ok_or_else(|| "the pod has no address".to_owned())
     }
 
-    async fn info(&self, docker: &Docker, found: &ContainerInspectResponse) -> Option<ContainerInfo> {
+    async fn info(&self, docker: &Api, found: &ContainerInspectResponse) -> Option<ContainerInfo> {
+        if podman::is_retired(found) {
+            return None;
+        }
         let ip = self.address_of(docker, found).await;
         let mut info = container::info(&self.owner, found, ip)?;
         if let ContainerState::Exited(exit) = &mut info.state {
@@ -223,98 +227,17 @@ impl DockerEngine {
         Some(info)
     }
 
-    /// Creates it, or finds it created. The result is the engine's id.
-    async fn create(&self, docker: &Docker, spec: &ContainerSpec) -> Result<String, StartError> {
-        let name = container::name(spec);
-        if let Some(id) = self.created(docker, &name, spec).await? {
-            return Ok(id);
-        }
-        if compose::wanted_name(spec).is_some()
-            && let Some(renamed) = self.find(&spec.id).await.map_err(StartError::create)?.and_then(|found| found.id)
-        {
-            return Ok(renamed);
-        }
-        compose::check_writers(docker, spec).await?;
-        let network_of = self.shared(spec.network_of.as_ref()).await?;
-        self.restore_name_files(spec)?;
-        let mut body = container::create_body(&self.owner, spec, network_of.as_deref());
-        compose::weigh(spec, &mut body)?;
-        if let (Some(other), Some(host)) = (self.shared(spec.pid_of.as_ref()).await?, body.host_config.as_mut()) {
-            host.pid_mode = Some(format!("container:{other}"));
-        }
-        if let Some(host) = body.host_config.as_mut().filter(|host| host.oom_score_adj.is_none()) {
-            host.oom_score_adj = spec.extras.oom_score_adj.and_then(|wanted| self.possible_oom_score(wanted));
-        }
-        let source = self.image_of(spec);
-        if source != spec.image {
-            container::start_from(&mut body, &source, spec);
-        }
-        let security = &spec.security;
-        if security.user.is_none() && (security.non_root || security.group.is_some()) {
-            let of_image = image::user(docker, &source).await.map_err(StartError::create)?;
-            if security.non_root {
-                container::check_non_root(spec, &of_image).map_err(StartError::configure)?;
-            }
-            // A group needs a user beside it, with Docker.
-            body.user = security.group.map(|group| container::with_group(&of_image, group));
-        }
-        if let Some(host) = body.host_config.as_mut().filter(|_| !spec.mounts.is_empty()) {
-            Box::pin(self.pass_gate(docker, spec, &source)).await?;
-            let mut mounts = self.mounts(spec).await?;
-            Box::pin(self.filler.prepare(docker, spec, &source, &mut mounts)).await?;
-            host.mounts = Some(mounts);
-            body.labels.get_or_insert_default().insert(folders::LABEL.to_owned(), self.folders_label(spec).await?);
-        }
-        self.message_files.prepare(spec, &mut body);
-        let options = CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
-        match docker.create_container(Some(options), body).await {
-            Ok(created) => Ok(created.id),
-            Err(error) if messages::is_conflict(&error) => {
-                self.created(docker, &name, spec).await?.ok_or_else(|| StartError::create(messages::of(&error)))
-            }
-            Err(error) if messages::is_missing(&error) => Err(StartError::create(format!(
-                "image \"{}\" is not on this node: {}",
-                spec.image,
-                messages::of(&error)
-            ))),
-            Err(error) => Err(StartError::create(messages::of(&error))),
-        }
-    }
-
-    /// The engine's id of a container of the same pod that another one shares something with.
-    async fn shared(&self, other: Option<&ContainerRef>) -> Result<Option<String>, StartError> {
-        let Some(other) = other else { return Ok(None) };
-        let found = self.find(other).await.map_err(StartError::create)?;
-        let gone = || StartError::create(format!("container \"{}\" of its pod is not there", other.container));
-        found.and_then(|found| found.id).ok_or_else(gone).map(Some)
-    }
-
-    async fn folders_label(&self, spec: &ContainerSpec) -> Result<String, StartError> {
-        let volumes = Arc::clone(&self.volumes);
-        let mounts = spec.mounts.clone();
-        let label = spawn_blocking(move || folders::label(volumes.data_dir(), &mounts));
-        label.await.map_err(|error| StartError::create(error.to_string()))
-    }
-
-    /// The engine's id of the existing container of that name, if it is the intended one.
-    async fn created(&self, docker: &Docker, name: &str, spec: &ContainerSpec) -> Result<Option<String>, StartError> {
-        match self.inspect(docker, name).await.map_err(StartError::create)? {
-            None => Ok(None),
-            Some(found) if self.is(&found, &spec.id) => Ok(found.id),
-            Some(_) => Err(StartError::create(format!("a container \"{name}\" exists and is not this node's"))),
-        }
-    }
-
     /// Starts a created container. `spec` is `None` for a sandbox.
     async fn run(
         &self,
-        docker: &Docker,
+        docker: &Api,
         engine_id: &str,
         spec: Option<&ContainerSpec>,
     ) -> Result<ContainerInfo, StartError> {
         let vanished = || StartError::run("it was removed while starting");
         let mut found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         if container::state(found.state.as_ref()) == ContainerState::Created {
+            Box::pin(self.label_mounts(&found, spec)).await?;
             let held = spec.filter(|spec| spec.extras.engine.hold_streams);
             if let Some(spec) = held {
                 Box::pin(self.hold(docker, engine_id, spec)).await.map_err(StartError::run)?;
@@ -483,6 +406,9 @@ impl Engine for DockerEngine {
             let docker = self.connection.docker().await?;
             // A pod may wait for this before it starts anything.
             remove(&docker, found.id.as_deref().unwrap_or_default()).await.inspect_err(|_| self.trials.suspect())?;
+            if let Err(error) = Box::pin(podman::remove_retired(&docker, self.owner.filter(None))).await {
+                tracing::warn!("an ended sandbox stays until the next removal: {}", messages::of(&error));
+            }
         }
         self.ids().remove(id);
         self.sandboxes().remove(id);
@@ -548,9 +474,13 @@ impl Engine for DockerEngine {
     }
 }
 
-async fn remove(docker: &Docker, engine_id: &str) -> Result<(), String> {
+async fn remove(docker: &Api, engine_id: &str) -> Result<(), String> {
     let options = RemoveContainerOptions { force: true, v: true, link: false };
-    match docker.remove_container(engine_id, Some(options)).await {
+    let removed = match docker.remove_container(engine_id, Some(options)).await {
+        Err(error) if messages::has_dependents(&error) => Box::pin(podman::retire(docker, engine_id)).await,
+        removed => removed,
+    };
+    match removed {
         Err(error) if !messages::is_missing(&error) => Err(messages::of(&error)),
         _ => Ok(()),
     }

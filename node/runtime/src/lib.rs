@@ -5,6 +5,7 @@
 mod attached;
 mod boot;
 mod dial;
+pub mod discovery;
 mod dispatch;
 mod docker;
 mod engine;
@@ -82,7 +83,7 @@ pub enum RuntimeKind {
     Docker,
     /// Host processes without isolation.
     Process,
-    /// Docker where an engine answers within two seconds, otherwise host processes.
+    /// The engine if there is one, however slow; otherwise host processes.
     Auto,
 }
 
@@ -107,7 +108,7 @@ pub struct RuntimeConfig {
     pub node: String,
     /// The daemon's data directory; `process` keeps its containers' state below it.
     pub data_dir: PathBuf,
-    /// Where the engine listens: `unix:///path`, a path, or `tcp://host:port`. `None`: `$DOCKER_HOST`, or Docker's default.
+    /// Where the engine listens: `unix:///path`, a path, or `tcp://host:port`. `None`: as [`discovery`] finds it.
     pub docker_host: Option<String>,
     /// The shim.
     pub shim: ShimCommand,
@@ -181,14 +182,16 @@ enum Backend {
 /// Starts the runtime that `config` asks for. All events go to `events`; a receiver that does not keep up slows the
 /// runtime down, a dropped one silences it.
 pub fn start(
-    config: RuntimeConfig,
+    mut config: RuntimeConfig,
     events: mpsc::Sender<RuntimeEvent>,
 ) -> BoxFuture<'static, Result<RuntimeHandle, RuntimeError>> {
     Box::pin(async move {
+        let address = discovery::address(config.docker_host.as_deref(), Some(&config.data_dir));
+        config.docker_host = Some(address.clone());
         let (use_docker, why) = match config.kind {
             RuntimeKind::Docker => (true, String::new()),
             RuntimeKind::Process => (false, String::new()),
-            RuntimeKind::Auto => match DockerClient::new(config.docker_host.as_deref())?.answers(AUTO_LIMIT).await {
+            RuntimeKind::Auto => match DockerClient::new(config.docker_host.as_deref())?.is_there(AUTO_LIMIT).await {
                 Ok(()) => (true, String::new()),
                 Err(why) => (false, format!(", since {why}")),
             },
@@ -196,7 +199,12 @@ pub fn start(
         if use_docker {
             let volumes = Arc::new(VolumeStore::new(&config.data_dir, &config.node).signed_by(config.tokens.clone()));
             let engine = Arc::new(DockerEngine::new(&config, Arc::clone(&volumes))?);
-            let description = format!("Docker at {}", engine.address());
+            if let Err(error) = discovery::note(&config.data_dir, &address) {
+                tracing::warn!(
+                    "the engine cannot be noted, so one that is installed later may take its place: {error}"
+                );
+            }
+            let description = format!("the engine at {}", engine.address());
             Ok(assemble(Arc::clone(&engine), Backend::Docker(engine), Some(volumes), &config, description, events))
         } else {
             let engine = Arc::new(ProcessEngine::open(&config, events.clone())?);

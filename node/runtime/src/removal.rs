@@ -23,8 +23,10 @@ pub fn remove_all(config: &RuntimeConfig) -> BoxFuture<'_, Result<(), String>> {
     Box::pin(async move {
         let root = config.data_dir.join("process");
         if config.kind == RuntimeKind::Docker {
-            let left = |why: String| format!("the containers cannot be removed: {why}; start Docker, and try again");
-            let client = DockerClient::new(config.docker_host.as_deref()).map_err(|error| error.to_string())?;
+            let left =
+                |why: String| format!("the containers cannot be removed: {why}; start the engine, and try again");
+            let address = super::discovery::address(config.docker_host.as_deref(), Some(&config.data_dir));
+            let client = DockerClient::new(Some(&address)).map_err(|error| error.to_string())?;
             client.stop_containers_of_node(&config.cluster, &config.node, GRACE).await.map_err(left)?;
             client.remove_containers_of_node(&config.cluster, &config.node).await.map_err(left)?;
         } else if root.exists() {

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use sha2::{Digest as _, Sha256};
 use skein_folders::{Reason, RemoveError, remove_tree, size};
-use skein_model::runtime::storage::GroupChange;
+use skein_model::runtime::storage::{GroupChange, NfsExport};
 use skein_model::runtime::{FileSpec, Mount, VolumeKind, VolumeLocation, VolumeSpec};
 
 use self::shares::Shares;
@@ -30,6 +30,9 @@ use super::tokens::TokenSigner;
 
 /// Where Linux keeps files in memory.
 const MEMORY_ROOT: &str = "/dev/shm";
+
+/// The kernel negotiates no version and would take 3, with its need for a lock daemon.
+pub(crate) const DEFAULT_NFS_VERSION: &str = "nfsvers=4.1";
 
 /// Where the volumes are.
 #[derive(Debug)]
@@ -172,6 +175,17 @@ impl VolumeStore {
         let may_make = !files::is_of_files(&base);
         beneath::find(&base, within(&mount.sub_path)?, may_make)
             .map_err(|error| format!("subPath \"{}\" of volume \"{}\": {error}", mount.sub_path, mount.volume))
+    }
+
+    /// Mounts `path` of an NFS server for a pod whose engine cannot. Returns the mount point, which goes with the pod's volumes.
+    ///
+    /// # Errors
+    /// A user-facing message.
+    pub(super) fn mount_nfs(&self, uid: &str, export: &NfsExport, path: &Path) -> Result<PathBuf, String> {
+        let export = NfsExport { path: path.to_string_lossy().into_owned(), ..export.clone() };
+        // No volume has a dot in its name.
+        let name = format!("nfs.{}", hex::encode(&Sha256::digest(serde_json::json!(export).to_string())[..8]));
+        self.shares.mount_nfs(sound(uid)?, &name, export)
     }
 
     fn write_one(&self, uid: &str, volume: &VolumeSpec) -> Result<(), String> {

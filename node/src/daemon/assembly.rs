@@ -24,7 +24,7 @@ use skein_runtime::{self as runtime, LinkRequest, RuntimeConfig, RuntimeHandle, 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::account_tokens::AccountTokens;
 use super::addresses::LocalAddresses;
@@ -399,15 +399,16 @@ fn start_disk(
 
 /// Records the container runtime, so that the next start uses the same one.
 fn note_runtime(config: &DaemonConfig, file: &ClusterFile, kind: &str) -> Result<(), IdentityError> {
-    if file.runtime.as_deref() == Some(kind) {
-        return Ok(());
-    }
-    if config.runtime == RuntimeKind::Auto && kind == "process" {
-        info!(
-            "no Docker engine answers: containers run as plain processes here, also at later starts; to change that, use --runtime docker"
+    let is_unasked = config.runtime == RuntimeKind::Auto && kind == "process";
+    let found_no_engine = is_unasked && (file.found_no_engine || file.runtime.is_none());
+    if found_no_engine {
+        warn!(
+            "no container engine was found at this node's first start, so pods run as plain processes, without isolation. For \
+             containers, install Docker or Podman and start with --runtime docker; to keep processes, with --runtime process"
         );
     }
-    ClusterFile { runtime: Some(kind.to_owned()), ..file.clone() }.store(&config.data_dir)
+    let noted = ClusterFile { runtime: Some(kind.to_owned()), found_no_engine, ..file.clone() };
+    if noted == *file { Ok(()) } else { noted.store(&config.data_dir) }
 }
 
 async fn start_runtime(

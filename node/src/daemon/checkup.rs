@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::backend::Daemon;
+use super::identity::ClusterFile;
 use super::network::Wanted;
 
 /// How often ports are looked at, and the report is brought up to date.
@@ -108,7 +109,9 @@ pub(super) fn port_warnings(node: &Node, name: &ApiRef, object: &Value) -> Vec<S
 
 /// Runs until the core stops. Each part has its own pace, so that a disk that hangs holds up no other.
 pub(super) async fn run(daemon: Arc<Daemon>, data_dir: PathBuf, network: watch::Receiver<Wanted>) {
-    let found = watch::Sender::new(Checkup::default());
+    let file = ClusterFile::load(&data_dir).inspect_err(|error| warn!(%error, "the node's runtime cannot be reported"));
+    let found_no_engine = matches!(file, Ok(Some(file)) if file.found_no_engine);
+    let found = watch::Sender::new(Checkup { found_no_engine, ..Checkup::default() });
     tokio::select! {
         () = watch_disks(&data_dir, daemon.volumes.as_ref(), &found) => {}
         _ = super::peer_clocks::run(&daemon, &found) => {}

@@ -35,6 +35,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the devices and programs for mounts are looked for.
 const MOUNTS_ROUND: Duration = Duration::from_secs(10);
 
+/// How much of a failure of the pod network goes into the report.
+const COMPLAINT_CHARS: usize = 300;
+
 /// What the loops have found.
 #[derive(Debug, Default)]
 struct Found {
@@ -135,7 +138,18 @@ async fn watch_network(network: &watch::Receiver<Wanted>, board: &Board) {
         sleep(ROUND).await;
         let begun = Instant::now();
         let port = network.borrow().plan().map(|plan| plan.node.names_port);
+        // The rest of a program's message quotes its input, and is in the log.
+        let complaint = network
+            .borrow()
+            .complaint
+            .borrow()
+            .lines()
+            .next()
+            .map(|line| line.chars().take(COMPLAINT_CHARS).collect::<String>());
         let finding = match port {
+            _ if complaint.is_some() => {
+                complaint.map(|why| (Failure::Refusing, format!("its pod network cannot be updated: {why}")))
+            }
             None => None,
             Some(port) => match answers_host(port).await {
                 Ok(true) => None,

@@ -36,6 +36,9 @@ pub struct ClusterFile {
     /// The container runtime, `docker` or `process`, if recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<String>,
+    /// Whether that is `process` only because no engine was found.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub found_no_engine: bool,
     /// The release of the program that made this file; 0: one of the first two.
     #[serde(default)]
     pub joined_with: u32,
@@ -98,6 +101,7 @@ impl ClusterFile {
             name: name.to_owned(),
             founding: founding.map(hex::encode),
             runtime: None,
+            found_no_engine: false,
             joined_with: skein_model::release::SUPPORTED_RELEASE,
         }
     }

@@ -84,6 +84,8 @@ pub(crate) struct Wanted {
     names: Option<Arc<Zone>>,
     /// Whether a drill has cut this machine off. All clones share it.
     pub(super) is_cut_off: watch::Sender<bool>,
+    /// Why the plan cannot be applied; empty: it is. All clones share it.
+    pub(super) complaint: watch::Sender<String>,
 }
 
 impl Wanted {
@@ -137,7 +139,6 @@ pub(super) struct Network {
     waiting: Vec<LinkRequest>,
     /// Failed attempts so far; `None` after the first success.
     tries: Option<u32>,
-    complaint: String,
 }
 
 impl Network {
@@ -198,7 +199,6 @@ impl Network {
             process_config: ProcessConfig::default(),
             waiting: Vec::new(),
             tries: Some(0),
-            complaint: String::new(),
         })
     }
 
@@ -328,6 +328,7 @@ impl Network {
 
     async fn give_up(&mut self, why: String) -> ControlFlow<()> {
         warn!("pods here have the container engine's network from now on, not one that all nodes share: {why}");
+        self.complain("");
         tear_down(&self.runtime_dir.directory, &mut self.firewall).await;
         let _ = self.parts.core.input(Input::Network(Err(why))).await;
         ControlFlow::Break(())
@@ -362,7 +363,10 @@ impl Network {
                 }
             }
         }
-        self.warn_once(outcome.err().unwrap_or_default());
+        // Only a check tries all of it.
+        if is_check || outcome.is_err() {
+            self.complain(&outcome.err().unwrap_or_default());
+        }
         ControlFlow::Continue(())
     }
 
@@ -422,12 +426,11 @@ impl Network {
         }
     }
 
-    /// Logs a problem once.
-    fn warn_once(&mut self, why: String) {
-        if why != self.complaint && !why.is_empty() {
+    /// Logs a problem once, and leaves it for the node's fitness.
+    fn complain(&self, why: &str) {
+        if self.parts.wanted.borrow().complaint.send_replace(why.to_owned()) != why && !why.is_empty() {
             warn!("the pod network is not as it should be; it is tried again: {why}");
         }
-        self.complaint = why;
     }
 }
 

@@ -239,7 +239,7 @@ const MOUNT: Shape = Object(&[
     idle("consistency", Text, "it is for Docker Desktop"),
     part("bind", Object(&[
         part("create_host_path", Kept(&Flag)),
-        idle("selinux", OneOf(&["z", "Z"]), "skein labels no files"),
+        row("selinux", OneOf(&["z", "Z"]), "labels the path where the engine uses SELinux"),
         row("propagation", Text, "`private`, `slave` and `shared`, always recursive"),
         refused("recursive", Text, NOT_YET),
     ])),

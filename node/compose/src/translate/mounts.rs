@@ -77,6 +77,7 @@ impl<'a> Translator<'a> {
         let targets = all.iter().map(|one| &one.2["target"]).chain(grants.iter().map(|one| &one["mountPath"]));
         let tmpfs = self.service(name)["tmpfs"].texts().filter_map(|entry| entry.split(':').next());
         let targets: Vec<&Path> = targets.map(Value::text).chain(tmpfs).map(Path::new).collect();
+        let mut relabelled = Value::Null;
         for (owner, path, mount) in &all {
             let target = mount["target"].text();
             let mut mounted = json!({"mountPath": target, "readOnly": (mount["read_only"] == true).then_some(true)});
@@ -116,9 +117,15 @@ impl<'a> Translator<'a> {
                 }
             };
             if let Some(volume) = volume {
+                if volume["hostPath"].is_object() && mount["bind"]["selinux"].is_string() {
+                    relabelled[target] = mount["bind"]["selinux"].clone();
+                }
                 mounted["name"] = add_volume(pod, volume).into();
                 container["volumeMounts"].push(mounted);
             }
+        }
+        if !relabelled.is_null() {
+            engine["labels"][crate::names::RELABEL] = relabelled.to_string().into();
         }
         grants.iter().for_each(|grant| container["volumeMounts"].push(grant.clone()));
     }

@@ -31,6 +31,14 @@ fn bind(world: &mut World, machine: &str) {
 }
 
 #[test]
+fn only_paths_with_z_are_labelled_for_selinux() {
+    let text = "services: {db: {image: db, volumes: ['/srv/a:/a:z', '/srv/b:/b:Z', '/srv/c:/c']}}";
+    let mut world = World::default();
+    world.up(&Folder::with(&[("compose.yaml", text)]));
+    assert_eq!(engine(&world.template("db"), "db")["labels"]["compose.skein.dev/relabel"], r#"{"/a":"z","/b":"Z"}"#);
+}
+
+#[test]
 fn nothing_starts_while_docker_runs_the_project() {
     let folder = Folder::with(&[("compose.yaml", IN_A_FOLDER)]);
     let mut world = World::default();

@@ -197,14 +197,15 @@ fn refusals_come_together_and_can_be_waived() {
 #[test]
 fn what_has_no_effect_is_said_once() {
     let text = "services:
-      a: {image: a, network_mode: host, hostname: x, ports: ['80:80'], volumes: ['/a:/a:z', '/b:/b:z']}
+      a: {image: a, network_mode: host, hostname: x, ports: ['80:80'], volumes: [{type: bind, source: /a, target: /a, consistency: cached},
+        {type: bind, source: /b, target: /b, consistency: cached}]}
       b: {image: a, network_mode: 'service:a', dns: 1.1.1.1}";
     let warnings =
         texts(&World::default().plan(&Folder::with(&[("compose.yaml", text)])).unwrap().translation.warnings);
     let paths = Vec::from_iter(warnings.iter().map(|line| line.split(": ").nth(1).unwrap()));
     assert_eq!(
         paths,
-        ["services.a.hostname", "services.a.ports", "services.a.volumes.0.bind.selinux", "services.b.dns"]
+        ["services.a.hostname", "services.a.ports", "services.a.volumes.0.consistency", "services.b.dns"]
     );
     assert!(warnings[2].contains("here and in 1 more"), "{warnings:?}");
 }

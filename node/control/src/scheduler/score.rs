@@ -16,6 +16,7 @@ const LARGE_IMAGES_BYTES: u64 = 1 << 30;
 /// A node's score for a group of pods, compared field by field; lowest wins. See [`tie_break`] for ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeScore {
+    isolates: bool,
     blocking_taints: usize,
     /// See `sites`.
     site: usize,
@@ -38,7 +39,17 @@ impl NodeScore {
     /// below it, or one pod could attract all replicas of a workload to its node.
     pub(super) fn with(self, by_pods: Preference) -> impl Ord {
         let Preference { affinity, spread, of_others } = by_pods;
-        (self.blocking_taints, affinity, spread, self.site, self.of_group, self.preference, of_others, self)
+        (
+            self.isolates,
+            self.blocking_taints,
+            affinity,
+            spread,
+            self.site,
+            self.of_group,
+            self.preference,
+            of_others,
+            self,
+        )
     }
 }
 
@@ -59,6 +70,7 @@ pub(super) fn standing(
     let images = wanted.bytes_on(&room.images).min(LARGE_IMAGES_BYTES);
     let taints = || room.node.taints.iter().map(|(taint, _)| taint);
     NodeScore {
+        isolates: room.node.isolates(needs),
         blocking_taints: if room.is_open { 0 } else { taints().filter(repelling).count() },
         site: 0,
         of_group,

@@ -39,6 +39,7 @@ fn node(n: u16) -> NodeView {
         is_before_fourth: false,
         offer: Arc::default(),
         is_shutting_down: false,
+        lacks_pod_network: false,
         capacity: Capacity {
             ready: true,
             cpu_millis: 4000,
@@ -418,6 +419,17 @@ fn a_share_is_not_given_to_an_earlier_release_nor_to_a_node_that_cannot_mount_it
     for phrase in ["1/3 nodes", "n1: its release of skein has no csi volumes", "n2: it cannot mount SMB"] {
         assert!(explanation.contains(phrase), "{explanation}");
     }
+}
+
+#[test]
+fn a_node_without_the_pod_network_gets_only_pods_that_do_not_miss_it_or_fit_nowhere_else() {
+    let view = view([NodeView { lacks_pod_network: true, ..node(1) }, node(2)]);
+    let on_first = |needs: &PodNeeds| place(&view, needs, 4).unwrap().iter().filter(|name| *name == "n1").count();
+    assert_eq!(on_first(&pod(json!({}))), 0);
+    assert_eq!(on_first(&pod(json!({"hostNetwork": true}))), 2);
+    let toleration = json!({"key": "node.kubernetes.io/network-unavailable", "operator": "Exists"});
+    assert_eq!(on_first(&pod(json!({"tolerations": [toleration]}))), 2);
+    assert_eq!(on_first(&asks(json!({"memory": "2500Mi"}))), 1);
 }
 
 #[test]

@@ -178,6 +178,7 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         is_first_release: status.as_ref().is_some_and(|status| status.speaks < SECOND_RELEASE),
         is_before_third: status.as_ref().is_some_and(|status| status.speaks < THIRD_RELEASE),
         is_before_fourth: status.as_ref().is_some_and(|status| status.speaks < FOURTH_RELEASE),
+        lacks_pod_network: status.as_ref().is_some_and(|status| !status.network.lacks.is_empty()),
         is_shutting_down: status.as_ref().is_some_and(|status| status.is_shutting_down),
         images: Images::of(&capacity.images),
         capacity: capacity.into(),

@@ -67,6 +67,33 @@ fn table_of(services: Vec<Service>) -> Table {
     Table::of(&Plan { services, ..plan() })
 }
 
+/// It runs itself again as the root of a user namespace, who cannot enlarge the buffer of a socket.
+#[tokio::test]
+async fn a_thousand_services_are_written_in_an_unprivileged_container() {
+    const INSIDE: &str = "SKEIN_TEST_IN_USER_NAMESPACE";
+    if std::env::var_os(INSIDE).is_none() {
+        let mut again = std::process::Command::new("unshare");
+        again.args(["--user", "--map-root-user", "--net"]).arg(std::env::current_exe().unwrap());
+        let ended = again.arg("a_thousand_services_are_written").env(INSIDE, "1").output().unwrap();
+        let said = String::from_utf8_lossy(&ended.stdout) + String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.success() && said.contains("1 passed"), "{said}");
+        return;
+    }
+    let numbered = |number: u32| Service {
+        name: Name::new(format!("default/web-{number}")).unwrap(),
+        address: Some(Ipv4Addr::from_bits(Ipv4Addr::new(10, 95, 0, 10).to_bits() + number)),
+        ..service(vec![port(Protocol::Tcp, 80, both())])
+    };
+    // The second is a daemon that finds the table of the first.
+    for numbers in [0..1000, 500..1500] {
+        let services = numbers.clone().map(numbered).collect();
+        crate::firewall::Firewall::default().apply(&Plan { services, ..plan() }).await.unwrap();
+        let listed = crate::command::NFT.run(&["list", "map", "ip", "skein", SERVICES], "").await.unwrap();
+        assert_eq!(listed.matches("default/web-").count(), 1000, "{listed}");
+        assert!(listed.contains(&format!("default/web-{}", numbers.end - 1)));
+    }
+}
+
 impl Table {
     fn rules(&self, chain: &str) -> Vec<&str> {
         self.chains.get(chain).map(|chain| chain.rules.iter().map(String::as_str).collect()).unwrap_or_default()

@@ -5,7 +5,6 @@
 
 use std::io;
 
-use bollard::Docker;
 use bollard::query_parameters::{
     DownloadFromContainerOptions, KillContainerOptions, TopOptions, UploadToContainerOptions,
 };
@@ -16,6 +15,7 @@ use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _, TryStre
 use tokio::io::AsyncReadExt as _;
 
 use super::super::attached::{Attached, Input, Output, SessionError};
+use super::api::Api;
 use super::messages;
 
 /// How much of an archive waits for the engine, in bytes.
@@ -27,7 +27,7 @@ type Printed = BoxStream<'static, Result<Bytes, bollard::errors::Error>>;
 
 /// # Errors
 /// When the command is none of the four.
-pub(super) fn open(docker: Docker, id: String, command: &[String]) -> Result<Attached, SessionError> {
+pub(super) fn open(docker: Api, id: String, command: &[String]) -> Result<Attached, SessionError> {
     let words = Vec::from_iter(command.iter().map(String::as_str));
     Ok(match words[..] {
         ["kill", "-s", signal, "1"] => {
@@ -52,13 +52,13 @@ pub(super) fn open(docker: Docker, id: String, command: &[String]) -> Result<Att
 }
 
 /// A line of titles and one for each process, with tabs between the columns.
-async fn processes(docker: Docker, id: String) -> Result<Bytes, bollard::errors::Error> {
+async fn processes(docker: Api, id: String) -> Result<Bytes, bollard::errors::Error> {
     let top = docker.top_processes(&id, None::<TopOptions>).await?;
     let rows = top.titles.into_iter().chain(top.processes.into_iter().flatten());
     Ok(rows.map(|row| row.join("\t") + "\n").collect::<String>().into())
 }
 
-fn unpack(docker: Docker, id: String, folder: &str) -> Attached {
+fn unpack(docker: Api, id: String, folder: &str) -> Attached {
     let (input, archive) = tokio::io::duplex(BUFFER_BYTES);
     let pieces = stream::try_unfold(archive, |mut archive| async move {
         let mut piece = Vec::with_capacity(BUFFER_BYTES);

@@ -1,16 +1,17 @@
 //! What commands other than the daemon do with an engine.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::models::ContainerSummaryStateEnum;
 use bollard::query_parameters::{ListContainersOptions, StopContainerOptions};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use tokio::time::timeout;
 
-use super::connection::{Connection, DockerHostError};
-use super::{KILL_LIMIT, image, installed, messages, remove};
+use super::api::Api;
+use super::connection::{Address, Connection, DockerHostError};
+use super::{KILL_LIMIT, image, installed, messages, podman, remove, trial};
 use crate::{LABEL_CLUSTER, LABEL_NODE};
 
 /// How many containers are removed at once.
@@ -21,7 +22,7 @@ const REMOVALS_LIMIT: usize = 8;
 pub struct DockerClient(pub(super) Connection);
 
 impl DockerClient {
-    /// A client of the engine at `host`, at `$DOCKER_HOST`, or at Docker's default. Connects to nothing yet.
+    /// A client of the engine at `host`, at `$DOCKER_HOST`, or the one that is installed. Connects to nothing yet.
     pub fn new(host: Option<&str>) -> Result<DockerClient, DockerHostError> {
         Connection::new(host).map(DockerClient)
     }
@@ -32,20 +33,41 @@ impl DockerClient {
             match timeout(limit, self.0.connect()).await {
                 Ok(answer) => answer.map(drop),
                 Err(_) => {
-                    Err(format!("no Docker engine answered at {} within {} ms", self.0.address(), limit.as_millis()))
+                    Err(format!("no container engine answered at {} within {} ms", self.0.address(), limit.as_millis()))
                 }
             }
         })
     }
 
-    /// The engine's version, and what it cannot do, each with its remedy. Or a user-facing reason why it does not say.
+    /// Whether there is an engine: it answers, or is still at it after `limit`. If not, a user-facing reason.
+    pub(crate) async fn is_there(&self, limit: Duration) -> Result<(), String> {
+        let is_local = matches!(self.0.address(), Address::Unix(_));
+        match timeout(limit, self.0.connect()).await {
+            Ok(answer) => answer.map(drop),
+            // A socket that nobody listens on refuses at once.
+            Err(_) if is_local => Ok(()),
+            Err(_) => Err(format!("no container engine answered at {}", self.0.address())),
+        }
+    }
+
+    /// The engine's name and version, and what it cannot do, each with its remedy. Or a user-facing reason why it does not say.
     pub fn describe(&self) -> BoxFuture<'_, Result<(String, Vec<String>), String>> {
         Box::pin(async move {
-            let info = self.0.docker().await?.info().await.map_err(|error| messages::of(&error))?;
-            Ok((
-                info.server_version.clone().unwrap_or_else(|| "of an unknown version".to_owned()),
-                installed::limitations(&info),
-            ))
+            let docker = self.0.docker().await?;
+            let info = docker.info().await?;
+            let name = if docker.podman.is_some() { "Podman" } else { "Docker" };
+            let version = info.server_version.as_deref().unwrap_or("of an unknown version");
+            Ok((format!("{name} {version}"), installed::limitations(&info)))
+        })
+    }
+
+    /// Starts a container that does nothing, and removes it. Its image of some 200 bytes stays. The error is a user-facing message.
+    pub fn try_start(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let docker = self.0.docker().await?;
+            let name = format!("skein-trial-{}", std::process::id());
+            let started = trial::start_pause(&docker, &name, &tokio::sync::Mutex::default()).await;
+            started.and(remove(&docker, &name).await)
         })
     }
 
@@ -57,12 +79,12 @@ impl DockerClient {
         tar: Vec<u8>,
         changes: Vec<String>,
     ) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move { image::import(&self.0.docker().await?, image, tar.into(), changes).await })
+        Box::pin(async move { image::import(&self.0.docker().await?.docker, image, tar.into(), changes).await })
     }
 
     /// Removes an image. Succeeds if it is missing; fails if it is in use.
     pub fn remove_image<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move { image::remove(&self.0.docker().await?, image).await })
+        Box::pin(async move { image::remove(&self.0.docker().await?.docker, image).await })
     }
 
     /// All containers of a cluster, of all its nodes, running or not.
@@ -116,12 +138,14 @@ impl DockerClient {
         let removals = removals.map(|(id, _)| async move { remove(docker, &id).await });
         let removed: Vec<Result<(), String>> = stream::iter(removals).buffer_unordered(REMOVALS_LIMIT).collect().await;
         let count = removed.len();
-        removed.into_iter().collect::<Result<(), String>>().map(|()| count)
+        removed.into_iter().collect::<Result<(), String>>()?;
+        podman::remove_retired(docker, of_cluster(cluster)).await.map_err(|error| messages::of(&error))?;
+        Ok(count)
     }
 
     /// The containers with their ids. The labels are checked again, since removal is irreversible.
-    async fn listed(&self, docker: &Docker, cluster: &str) -> Result<Vec<(String, ListedContainer)>, String> {
-        let filters = [("label".to_owned(), vec![format!("{LABEL_CLUSTER}={cluster}")])].into();
+    async fn listed(&self, docker: &Api, cluster: &str) -> Result<Vec<(String, ListedContainer)>, String> {
+        let filters = of_cluster(cluster);
         let options = ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
         let found = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let listed = found.into_iter().filter_map(|summary| {
@@ -133,6 +157,10 @@ impl DockerClient {
         });
         Ok(listed.collect())
     }
+}
+
+fn of_cluster(cluster: &str) -> HashMap<String, Vec<String>> {
+    [("label".to_owned(), vec![format!("{LABEL_CLUSTER}={cluster}")])].into()
 }
 
 /// A container of a cluster, as its engine lists it.

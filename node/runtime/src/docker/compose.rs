@@ -8,13 +8,13 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use bollard::Docker;
 use bollard::models::{ContainerCreateBody, ContainerSummary};
 use bollard::query_parameters::{ListContainersOptions, RenameContainerOptions};
 use skein_model::runtime::{ContainerSpec, ContainerState};
 
 use super::super::LABEL_NODE;
 use super::super::engine::StartError;
+use super::api::Api;
 use super::{DockerEngine, container, messages};
 
 /// A JSON list of the host's paths to which no other program's container may write.
@@ -39,7 +39,7 @@ pub(super) fn weigh(spec: &ContainerSpec, body: &mut ContainerCreateBody) -> Res
 }
 
 /// Rule 1.
-pub(super) async fn check_writers(docker: &Docker, spec: &ContainerSpec) -> Result<(), StartError> {
+pub(super) async fn check_writers(docker: &Api, spec: &ContainerSpec) -> Result<(), StartError> {
     let Some(list) = spec.extras.engine.labels.get(SOLE_WRITER) else { return Ok(()) };
     let wrong = |error| StartError::configure(format!("the label {SOLE_WRITER} is no list of paths: {error}"));
     let paths: Vec<PathBuf> = serde_json::from_str(list).map_err(wrong)?;
@@ -71,7 +71,7 @@ fn other_writer(paths: &[PathBuf], running: &[ContainerSummary]) -> Option<(Stri
 
 impl DockerEngine {
     /// Rule 2. A container of ours that has ended gives the name up; it is kept only for its log.
-    pub(super) async fn take_name(&self, docker: &Docker, engine_id: &str, name: &str) -> Result<(), String> {
+    pub(super) async fn take_name(&self, docker: &Api, engine_id: &str, name: &str) -> Result<(), String> {
         if let Some(holder) = self.inspect(docker, name).await? {
             let ours = self.owner.container(holder.config.as_ref().and_then(|config| config.labels.as_ref()));
             let has_ended = matches!(container::state(holder.state.as_ref()), ContainerState::Exited(_));
@@ -88,7 +88,7 @@ impl DockerEngine {
     }
 }
 
-async fn rename(docker: &Docker, engine_id: &str, name: &str) -> Result<(), String> {
+async fn rename(docker: &Api, engine_id: &str, name: &str) -> Result<(), String> {
     let options = RenameContainerOptions { name: name.to_owned() };
     docker.rename_container(engine_id, options).await.map_err(|error| messages::of(&error))
 }

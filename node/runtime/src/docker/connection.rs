@@ -3,17 +3,19 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bollard::{API_DEFAULT_VERSION, Docker};
+use bollard::errors::Error;
+use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
 use hyper::header::HeaderValue;
 use hyper::{Request, Uri};
 
-use super::messages;
+use super::api::{Api, InfoCache};
+use super::podman::Podman;
+use super::{messages, request};
 
 /// How long an engine may take to accept a connection and report its version.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// How long any request may take until its answer begins.
 const REQUEST_SECONDS: u64 = 60;
-const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
 /// An invalid engine address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,15 +44,15 @@ impl std::fmt::Display for Address {
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     address: Address,
-    known: Arc<Mutex<Option<Docker>>>,
+    known: Arc<Mutex<Option<Api>>>,
+    info: InfoCache,
 }
 
 impl Connection {
-    /// From `host`, else from `$DOCKER_HOST`, else Docker's default. Connects to nothing yet.
+    /// From `host`, else from `$DOCKER_HOST`, else the engine that is installed. Connects to nothing yet.
     pub(crate) fn new(host: Option<&str>) -> Result<Connection, DockerHostError> {
-        let from_environment = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
-        let address = parse(host.or(from_environment.as_deref()).unwrap_or(DEFAULT_SOCKET))?;
-        Ok(Connection { address, known: Arc::default() })
+        let address = parse(&crate::discovery::address(host, None))?;
+        Ok(Connection { address, known: Arc::default(), info: InfoCache::default() })
     }
 
     /// The engine's address.
@@ -59,7 +61,7 @@ impl Connection {
     }
 
     /// The engine, with a version of the API that both sides speak. Errors are user-facing messages.
-    pub(crate) async fn docker(&self) -> Result<Docker, String> {
+    pub(crate) async fn docker(&self) -> Result<Api, String> {
         if let Some(docker) = self.lock().clone() {
             return Ok(docker);
         }
@@ -67,25 +69,40 @@ impl Connection {
     }
 
     /// Connects again: an engine that was restarted may be another one.
-    pub(crate) async fn connect(&self) -> Result<Docker, String> {
+    pub(crate) async fn connect(&self) -> Result<Api, String> {
         *self.lock() = None;
-        let unanswered = |why: String| format!("no Docker engine answers at {}: {why}", self.address);
-        let fresh = match &self.address {
-            Address::Unix(path) => Docker::connect_with_unix(path, REQUEST_SECONDS, API_DEFAULT_VERSION),
-            Address::Tcp(host) => Docker::connect_with_http(host, REQUEST_SECONDS, API_DEFAULT_VERSION),
-        };
-        let fresh = fresh.map_err(|error| unanswered(messages::of(&error)))?;
-        let docker = match tokio::time::timeout(CONNECT_LIMIT, fresh.negotiate_version()).await {
+        let unanswered = |why: String| format!("no container engine answers at {}: {why}", self.address);
+        let api = match tokio::time::timeout(CONNECT_LIMIT, Box::pin(self.negotiate())).await {
             Ok(negotiated) => negotiated.map_err(|error| unanswered(messages::of(&error)))?,
             Err(_) => return Err(unanswered(format!("it was silent for {} s", CONNECT_LIMIT.as_secs()))),
         };
-        let version = format!("/v{}", docker.client_version());
-        let docker = docker.with_request_modifier(move |request| mend(request, &version));
-        *self.lock() = Some(docker.clone());
-        Ok(docker)
+        *self.lock() = Some(api.clone());
+        Ok(api)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Docker>> {
+    /// The kind of engine comes with its first answer, so no request is ever sent to the wrong one. Podman is not asked for its
+    /// version, for which it runs the package manager.
+    async fn negotiate(&self) -> Result<Api, Error> {
+        let newest = self.client(API_DEFAULT_VERSION)?;
+        let pong = request::send(&self.address, Request::get("/_ping"), bytes::Bytes::new()).await?;
+        let podman = Podman::of(pong.headers());
+        let docker = match podman {
+            Some(podman) => self.client(&podman.api_version())?,
+            None => newest.negotiate_version().await?,
+        };
+        let version = format!("/v{}", docker.client_version());
+        let docker = docker.with_request_modifier(move |request| mend(request, &version));
+        Ok(Api { docker, address: self.address.clone(), podman, info: self.info.clone() })
+    }
+
+    fn client(&self, version: &ClientVersion) -> Result<Docker, Error> {
+        match &self.address {
+            Address::Unix(path) => Docker::connect_with_unix(path, REQUEST_SECONDS, version),
+            Address::Tcp(host) => Docker::connect_with_http(host, REQUEST_SECONDS, version),
+        }
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Api>> {
         // An option cannot be left half changed.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -17,7 +17,7 @@ const LABEL_CONTAINER: &str = "skein.dev/container";
 const LABEL_ATTEMPT: &str = "skein.dev/attempt";
 const LABEL_SLOT: &str = "skein.dev/slot";
 /// The image as the pod names it, on a container that was made from an id.
-const LABEL_IMAGE: &str = "skein.dev/image";
+pub(super) const LABEL_IMAGE: &str = "skein.dev/image";
 const LABEL_WRITE: &str = "skein.dev/write";
 /// The boot id at the container's creation.
 const LABEL_BOOT: &str = "skein.dev/boot";

@@ -2,7 +2,8 @@
 //!
 //! 1. A volume that has files is never written to.
 //! 2. The engine itself copies from the image, so owners and modes are as under Docker. It does so when it creates a container with a
-//!    volume, so one is created for that and never started.
+//!    volume, so one is created for that and never started. Podman takes no folder as a volume and copies at a start, so it fills
+//!    one of its own for a start that must fail, and that is copied.
 //! 3. An import keeps a marker in the volume until all is on disk. No container starts on a volume with a marker, and only such a volume
 //!    is cleared for another try.
 //! 4. The original of an import is only read, and only counts if no container used it before or after the copy.
@@ -10,12 +11,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
 };
@@ -28,10 +29,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::super::engine::StartError;
-use super::{container, messages, remove};
+use super::api::Api;
+use super::{container, messages, podman, remove};
 
 /// The file that is in a volume while an import is unfinished.
 const MARKER: &str = ".skein-importing";
+/// The program of a container that is only made for its volume.
+const NO_PROGRAM: &str = "/never-started";
 /// How long a start waits for an import before it says that one is under way.
 const IMPORT_PATIENCE: Duration = Duration::from_secs(1);
 /// How long the engine may take to copy from an image.
@@ -53,7 +57,7 @@ impl Filler {
     /// `mounts` are those of `spec` as the engine gets them, and `image` is what the container is made from.
     pub(super) async fn prepare(
         &self,
-        docker: &Docker,
+        docker: &Api,
         spec: &ContainerSpec,
         image: &str,
         mounts: &mut [Mount],
@@ -61,7 +65,10 @@ impl Filler {
         let options = &spec.extras.engine;
         for (mount, of_engine) in spec.mounts.iter().zip(mounts) {
             let (fills, import) = (options.fill.contains(&mount.path), options.import.get(&mount.path));
-            let on_disk = of_engine.source.as_deref().filter(|_| !matches!(mount.place, VolumeLocation::Smb(_)));
+            let on_disk = of_engine
+                .source
+                .as_deref()
+                .filter(|_| !matches!(mount.place, VolumeLocation::Smb(_) | VolumeLocation::Nfs(_)));
             let Some(folder) = on_disk.map(PathBuf::from) else {
                 // The engine mounts NFS as a volume, and so can fill it by itself. The daemon touches no share.
                 if let Some(volume) = of_engine.volume_options.as_mut().filter(|_| fills && !mount.read_only) {
@@ -85,7 +92,14 @@ impl Filler {
             }
             if fills {
                 let name = format!("{}_fill", container::name(spec));
-                let body = filler_body(image, &folder, &mount.path);
+                let mut body = filler_body(image, &folder, &mount.path);
+                if docker.podman.is_some() {
+                    podman::check_path(&mount.path).map_err(StartError::configure)?;
+                    // It gives the volume to this user, unless the image has the folder.
+                    body.user = Some("0:0".to_owned());
+                    let mounts = body.host_config.iter_mut().flat_map(|host| host.mounts.iter_mut().flatten());
+                    mounts.for_each(|mount| mount.volume_options = None);
+                }
                 let filled = self.fill(docker, name, body, folder).await;
                 filled.map_err(|why| {
                     StartError::create(format!("{} cannot be filled from the image: {why}", mount.path))
@@ -100,13 +114,7 @@ impl Filler {
         self.imports().retain(|(pod, _), _| **pod != *uid);
     }
 
-    async fn fill(
-        &self,
-        docker: &Docker,
-        name: String,
-        body: ContainerCreateBody,
-        folder: PathBuf,
-    ) -> Result<(), String> {
+    async fn fill(&self, docker: &Api, name: String, body: ContainerCreateBody, folder: PathBuf) -> Result<(), String> {
         let (alone, docker) = (Arc::clone(&self.filling).lock_owned().await, docker.clone().with_timeout(FILL_LIMIT));
         // A task of its own keeps the lock if the start is given up.
         let filling = tokio::spawn(async move {
@@ -114,23 +122,23 @@ impl Filler {
             // An earlier run of the daemon may have left it.
             remove(&docker, &name).await?;
             // A folder that this daemon may not read has been given to a container's user.
-            if !blocking(move || Ok(is_empty(&folder).is_ok_and(|is_empty| is_empty))).await? {
+            let looked_at = folder.clone();
+            if !blocking(move || Ok(is_empty(&looked_at).is_ok_and(|is_empty| is_empty))).await? {
                 return Ok(());
             }
             let options = CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
+            let target = body.host_config.as_ref().and_then(|host| host.mounts.as_ref()?.first()?.target.clone());
             docker.create_container(Some(options), body).await.map_err(|error| messages::of(&error))?;
-            remove(&docker, &name).await
+            let copied = match target.filter(|_| docker.podman.is_some()) {
+                Some(target) => copy_from_podman(&docker, &name, &target, folder).await,
+                None => Ok(()),
+            };
+            copied.and(remove(&docker, &name).await)
         });
         filling.await.map_err(|error| error.to_string())?
     }
 
-    async fn import(
-        &self,
-        docker: &Docker,
-        key: (Arc<str>, String),
-        volume: &str,
-        into: &Path,
-    ) -> Result<(), StartError> {
+    async fn import(&self, docker: &Api, key: (Arc<str>, String), volume: &str, into: &Path) -> Result<(), StartError> {
         let begin = || {
             let (sender, progress) = watch::channel(None);
             let (docker, volume, into) = (docker.clone(), volume.to_owned(), into.to_owned());
@@ -171,13 +179,36 @@ fn filler_body(image: &str, folder: &Path, path: &str) -> ContainerCreateBody {
     let host = HostConfig { mounts: Some(vec![mount]), network_mode: Some("none".to_owned()), ..HostConfig::default() };
     ContainerCreateBody {
         image: Some(image.to_owned()),
-        entrypoint: Some(vec!["/never-started".to_owned()]),
+        entrypoint: Some(vec![NO_PROGRAM.to_owned()]),
         host_config: Some(host),
         ..ContainerCreateBody::default()
     }
 }
 
-async fn import(docker: &Docker, volume: &str, into: PathBuf) -> Result<(), String> {
+/// Has Podman fill the volume that a container has at `target`, and copies that into an empty folder.
+async fn copy_from_podman(docker: &Api, name: &str, target: &str, into: PathBuf) -> Result<(), String> {
+    // It misses the program only after it has copied.
+    if let Err(why) = docker.start_container(name, None).await.map_err(|error| messages::of(&error))
+        && !why.contains(NO_PROGRAM)
+    {
+        return Err(why);
+    }
+    let found = docker.inspect_container(name, None).await.map_err(|error| messages::of(&error))?;
+    let mut mounts = found.mounts.into_iter().flatten();
+    let volume = mounts.find(|mount| mount.destination.as_deref().map(Path::new) == Some(Path::new(target)));
+    let from = PathBuf::from(volume.and_then(|mount| mount.source).ok_or("Podman has made no volume for it")?);
+    blocking(move || {
+        let owner = from.metadata()?;
+        // The image has nothing to give, so the folder stays open to every user.
+        if is_empty(&from)? && (owner.uid(), owner.gid()) == (0, 0) {
+            return Ok(());
+        }
+        copy_files(&from, &into, Stdio::null())
+    })
+    .await
+}
+
+async fn import(docker: &Api, volume: &str, into: PathBuf) -> Result<(), String> {
     let (from, target) = (unused(docker, volume).await?, into.clone());
     let marker = blocking(move || copy(&from, &target)).await?;
     unused(docker, volume).await?;
@@ -185,7 +216,7 @@ async fn import(docker: &Docker, volume: &str, into: PathBuf) -> Result<(), Stri
 }
 
 /// The folder of one of the engine's volumes, if no running container has it.
-async fn unused(docker: &Docker, volume: &str) -> Result<PathBuf, String> {
+async fn unused(docker: &Api, volume: &str) -> Result<PathBuf, String> {
     let found = docker.inspect_volume(volume).await.map_err(|error| match messages::is_missing(&error) {
         true => "this machine's Docker has no such volume; docker volume ls lists them".to_owned(),
         false => messages::of(&error),
@@ -222,7 +253,12 @@ fn copy(from: &Path, into: &Path) -> io::Result<File> {
         }
     }
     // As its input, the marker stays locked for as long as `cp` lives, which may be longer than this daemon.
-    let copied = Command::new("cp").arg("-a").arg(from.join(".")).arg(into).stdin(marker.try_clone()?).output()?;
+    copy_files(from, into, marker.try_clone()?.into())?;
+    Ok(marker)
+}
+
+fn copy_files(from: &Path, into: &Path, input: Stdio) -> io::Result<()> {
+    let copied = Command::new("cp").arg("-a").arg(from.join(".")).arg(into).stdin(input).output()?;
     if !copied.status.success() {
         let said = String::from_utf8_lossy(&copied.stderr);
         return Err(io::Error::other(format!(
@@ -231,7 +267,7 @@ fn copy(from: &Path, into: &Path) -> io::Result<File> {
             said.lines().next().unwrap_or("")
         )));
     }
-    Ok(marker)
+    Ok(())
 }
 
 fn finish(into: &Path, marker: &File) -> io::Result<()> {
@@ -251,7 +287,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
 

@@ -116,7 +116,7 @@ impl DockerEngine {
     async fn free_disk(&self) -> Result<(), String> {
         let docker = self.connection.docker().await?;
         let to_message = |error: Error| messages::of(&error);
-        let info = docker.info().await.map_err(to_message)?;
+        let info = docker.info().await?;
         let root = super::installed::image_dir(&info);
         // An engine elsewhere has another disk.
         let is_here = matches!(self.connection.address(), Address::Unix(_));

@@ -9,41 +9,37 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::Request;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio_util::io::ReaderStream;
 
 use super::super::attached::{CHUNK_BYTES, Output};
 use super::connection::Address;
+use super::{messages, request};
 
 /// The timeout for the upgrade.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
-/// The most that is read of an engine's refusal, in bytes.
-const REFUSAL_LIMIT: usize = 64 << 10;
 /// The frame header without a terminal: the stream, three padding bytes and a length.
 const HEAD: usize = 8;
 
-/// Posts a request that the engine answers by handing the connection over. Errors are user-facing messages.
+/// Posts a request that the engine answers by handing the connection over. An attach must have no body, which Podman would pass on as
+/// input. Errors are user-facing messages.
 pub(super) async fn hijack(
     address: &Address,
     path: &str,
-    body: &serde_json::Value,
+    body: Option<serde_json::Value>,
 ) -> Result<TokioIo<Upgraded>, String> {
+    let head = Request::post(path).header("content-type", "application/json");
+    let head = head.header("connection", "Upgrade").header("upgrade", "tcp");
+    let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
     let opened = async {
-        match address {
-            Address::Unix(socket) => {
-                let stream = UnixStream::connect(socket).await.map_err(|error| format!("{address}: {error}"))?;
-                exchange(stream, path, body).await
-            }
-            Address::Tcp(host) => {
-                let stream = TcpStream::connect(host).await.map_err(|error| format!("{address}: {error}"))?;
-                exchange(stream, path, body).await
-            }
+        let answer = request::send(address, head, body).await.map_err(|error| format!("{address}: {error}"))?;
+        if answer.status() != hyper::StatusCode::SWITCHING_PROTOCOLS {
+            return Err(messages::of(&request::refusal(answer).await));
         }
+        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|error| error.to_string())
     };
     let late = |_| format!("the engine did not answer within {} s", ANSWER_LIMIT.as_secs());
     tokio::time::timeout(ANSWER_LIMIT, opened).await.map_err(late)?
@@ -71,31 +67,6 @@ where
         }
     });
     pieces.boxed()
-}
-
-async fn exchange<S>(stream: S, path: &str, body: &serde_json::Value) -> Result<TokioIo<Upgraded>, String>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let to_message = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(to_message)?;
-    // It ends when the connection is upgraded or the request is dropped.
-    tokio::spawn(connection.with_upgrades());
-    let request = Request::post(path)
-        .header("host", "engine")
-        .header("content-type", "application/json")
-        .header("connection", "Upgrade")
-        .header("upgrade", "tcp");
-    let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(|error| error.to_string())?;
-    let answer = sender.send_request(request).await.map_err(to_message)?;
-    if answer.status() == hyper::StatusCode::SWITCHING_PROTOCOLS {
-        return hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(to_message);
-    }
-    let status = answer.status();
-    let body = Limited::new(answer.into_body(), REFUSAL_LIMIT).collect().await.map(|body| body.to_bytes());
-    let content: serde_json::Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
-    Err(content["message"].as_str().map_or_else(|| format!("the engine answered {status}"), str::to_owned))
 }
 
 /// Demultiplexes stdout and stderr.

@@ -9,15 +9,19 @@ use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use skein_images::Credentials;
-use skein_model::runtime::reference::Reference;
+use skein_model::runtime::reference::{Reference, familiar};
 use skein_model::runtime::{Login, PullPolicy};
 use tokio::time::timeout;
 
 use super::super::engine::ImageError;
+use super::api::Api;
 use super::messages;
 
 /// How long nothing may arrive of an image before its pull is given up. Engines are silent while they check a large layer.
 pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(10 * 60);
+
+/// What Podman puts before the name of an image that comes from no registry.
+pub(super) const PODMANS_REGISTRY: &str = "localhost/";
 
 /// Makes sure that an image is there. The pod's logins are tried one after the other, then those of this daemon's user,
 /// and the last failure is returned. The result is whether it was pulled.
@@ -92,6 +96,13 @@ pub(super) fn full(image: &str) -> String {
     Reference::parse(image).map_or_else(|| image.to_owned(), |reference| reference.to_string())
 }
 
+/// The names that an engine lists for an image, as pods write them. What Podman builds as `web` it lists as `localhost/web`, and finds by
+/// both names.
+pub(super) fn names(api: &Api, listed: &[String]) -> Vec<String> {
+    let local = listed.iter().filter_map(|name| name.strip_prefix(PODMANS_REGISTRY)).filter(|_| api.podman.is_some());
+    listed.iter().map(String::as_str).chain(local).filter_map(familiar).collect()
+}
+
 /// The user that an image runs as, perhaps with a group; empty: the superuser.
 pub(super) async fn user(docker: &Docker, image: &str) -> Result<String, String> {
     let found = docker.inspect_image(&full(image)).await.map_err(|error| messages::of(&error))?;
@@ -103,8 +114,8 @@ pub(super) async fn import(docker: &Docker, image: &str, tar: Bytes, changes: Ve
     let reference = Reference::parse(image).ok_or_else(|| format!("\"{image}\" is not a valid image reference"))?;
     let options = CreateImageOptions {
         from_src: Some("-".to_owned()),
-        repo: Some(reference.name),
-        tag: Some(reference.tag.unwrap_or_else(|| "latest".to_owned())),
+        // Podman 4 ignores a tag that comes by itself.
+        repo: Some(reference.to_string()),
         changes,
         ..CreateImageOptions::default()
     };

@@ -5,11 +5,12 @@
 
 use std::fs;
 
-use bollard::models::{ContainerInspectResponse, SystemInfo, SystemInfoCgroupDriverEnum, SystemVersion};
+use bollard::models::{ContainerInspectResponse, SystemInfo, SystemInfoCgroupDriverEnum};
 use skein_model::runtime::ProbeAction;
 
 /// The message for probes and ports of pods on a rootless engine.
-pub(super) const UNREACHABLE: &str = "Docker runs without root here, so this host does not reach its pods";
+pub(super) const UNREACHABLE: &str =
+    "the container engine runs without root here, so this host does not reach its pods";
 
 /// The socket of the system's containerd, and where that keeps images by default.
 const SYSTEM_CONTAINERD: &str = "/run/containerd/containerd.sock";
@@ -42,22 +43,17 @@ pub(super) fn image_dir(info: &SystemInfo) -> &str {
     info.docker_root_dir.as_deref().unwrap_or("")
 }
 
-/// Whether the engine is Podman.
-pub(super) fn is_podman(version: &SystemVersion) -> bool {
-    version.components.iter().flatten().any(|part| part.name.starts_with("Podman"))
-}
-
 /// User-facing warnings about the engine, with remedies.
 pub(super) fn limitations(info: &SystemInfo) -> Vec<String> {
     let mut found = Vec::new();
     if is_rootless(info) {
         found.push(format!(
             "{UNREACHABLE}: HTTP and gRPC probes only check whether the port is open, and port-forward does not work. Both work \
-            with system-wide Docker (--docker-host unix:///var/run/docker.sock, as root)"
+            with a Docker or Podman of root's (--docker-host unix:///var/run/docker.sock, as root)"
         ));
     }
     if lacks_cgroups(info) {
-        let why = "this Docker has no control groups, so CPU and memory limits are not enforced. Boot the machine with cgroup v2 \
+        let why = "this engine has no control groups, so CPU and memory limits are not enforced. Boot the machine with cgroup v2 \
             (systemd.unified_cgroup_hierarchy=1)";
         found.push(why.to_owned());
     } else if ignores_memory_limits(info) {
@@ -66,8 +62,8 @@ pub(super) fn limitations(info: &SystemInfo) -> Vec<String> {
         found.push(why.to_owned());
     }
     if info.docker_root_dir.as_ref().is_some_and(|dir| dir.starts_with("/var/snap/")) {
-        let why = "this Docker is a snap, which does not see the files of this host: pods with volumes, ConfigMaps or Secrets do not \
-            start. Replace it (snap remove docker; then apt-get install docker.io)";
+        let why = "this Docker is a snap, which does not see the files of this host: pods in the pod network or with volumes do \
+            not start. Replace it (snap remove docker; then apt-get install docker.io)";
         found.push(why.to_owned());
     }
     found
@@ -111,10 +107,10 @@ fn listens(table: &str, port: u16) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use bollard::models::{ContainerState, SystemVersionComponents};
+    use bollard::models::ContainerState;
 
     #[test]
-    fn engines_without_root_snaps_and_podman_are_known() {
+    fn engines_without_root_and_snaps_are_known() {
         let info = |options: &[&str], dir: &str| SystemInfo {
             security_options: Some(options.iter().map(|option| (*option).to_owned()).collect()),
             docker_root_dir: Some(dir.to_owned()),
@@ -123,11 +119,6 @@ mod tests {
         assert_eq!(limitations(&info(&["name=seccomp,profile=default"], "/var/lib/docker")), [] as [&str; 0]);
         let rootless = info(&["name=seccomp,profile=default", "name=rootless"], "/home/me/.local/share/docker");
         assert!(is_rootless(&rootless) && limitations(&rootless)[0].contains("--docker-host"));
-        let named = |name: &str| {
-            let part = SystemVersionComponents { name: name.to_owned(), ..SystemVersionComponents::default() };
-            is_podman(&SystemVersion { components: Some(vec![part]), ..SystemVersion::default() })
-        };
-        assert!(named("Podman Engine") && !named("Engine"));
         let driver = Some(SystemInfoCgroupDriverEnum::NONE);
         let groupless = SystemInfo { cgroup_driver: driver, ..info(&[], "/var/lib/docker") };
         assert!(lacks_cgroups(&groupless) && limitations(&groupless)[0].contains("no control groups"));

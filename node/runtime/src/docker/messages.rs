@@ -29,12 +29,23 @@ pub(crate) fn of(error: &Error) -> String {
 
 /// Whether the error is "not found".
 pub(crate) fn is_missing(error: &Error) -> bool {
-    status(error) == Some(404)
+    status(error) == Some(404) || is_internal(error, &["no such container", "container has already been removed"])
+}
+
+/// Whether Podman keeps a container because others have its namespaces.
+pub(crate) fn has_dependents(error: &Error) -> bool {
+    is_internal(error, &["has dependent containers"])
+}
+
+/// Whether the error has the status 500 and one of these phrases. Podman gives that status to errors that have their own.
+fn is_internal(error: &Error, phrases: &[&str]) -> bool {
+    let Error::DockerResponseServerError { status_code: 500, message } = error else { return false };
+    phrases.iter().any(|phrase| message.contains(phrase))
 }
 
 /// Whether the error is a name or state conflict.
 pub(crate) fn is_conflict(error: &Error) -> bool {
-    status(error) == Some(409)
+    status(error) == Some(409) || is_internal(error, &["that name is already in use", "container state improper"])
 }
 
 /// Why a pull failed. The caller adds the image's name.
@@ -100,13 +111,17 @@ fn plain(message: &str) -> String {
             return format!("the program \"{program}\" of the image may not be executed");
         }
     }
+    // As crun has it.
+    if let Some(program) = between(message, "executable file `", "` not found") {
+        return format!("the image has no program \"{program}\"");
+    }
     // What is mounted is always there, on this host.
     if let Some((_, path)) = message.split_once("bind source path does not exist: ") {
         return format!(
             "the engine does not see {path} of this host: it is a snap, in a virtual machine, or elsewhere"
         );
     }
-    if message.contains("No command specified") {
+    if message.contains("No command specified") || message.contains("no command or entrypoint provided") {
         return "neither the image nor the container has a command".to_owned();
     }
     let root_cause = message.rsplit("caused: ").next().unwrap_or(message);
@@ -188,6 +203,13 @@ mod tests {
         for message in [path, absolute] {
             assert_eq!(of(&description(message)), "the image has no program \"foo\"");
         }
+    }
+
+    #[test]
+    fn podmans_internal_errors_count_as_what_they_say() {
+        assert!(is_missing(&description("no container with ID 1f found in database: no such container")));
+        assert!(is_conflict(&description("the container name \"a\" is already in use: that name is already in use")));
+        assert!(!is_missing(&description("no such file")) && !is_conflict(&description("address already in use")));
     }
 
     #[test]

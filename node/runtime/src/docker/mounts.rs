@@ -5,29 +5,34 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bollard::Docker;
 use bollard::models::{Mount, MountBindOptions, MountBindOptionsPropagationEnum, MountType};
 use skein_model::cause::TAKING_SNAPSHOT;
 use skein_model::runtime::{ContainerSpec, Propagation, VolumeLocation};
 use tokio::task::spawn_blocking;
 
+use super::api::Api;
 use super::{DockerEngine, image, nfs};
 use crate::engine::StartError;
 use crate::servers;
+use crate::volumes::VolumeStore;
 
 impl DockerEngine {
     /// Resolves mount sources without blocking other tasks.
-    pub(super) async fn mounts(&self, spec: &ContainerSpec) -> Result<Vec<Mount>, StartError> {
+    pub(super) async fn mounts(&self, docker: &Api, spec: &ContainerSpec) -> Result<Vec<Mount>, StartError> {
         self.check_servers(spec).await?;
         let (volumes, uid, mounts) = (Arc::clone(&self.volumes), Arc::clone(&spec.id.uid), spec.mounts.clone());
+        let is_podman = docker.podman.is_some();
         let sources = spawn_blocking(move || -> Result<Vec<PathBuf>, String> {
-            mounts.iter().map(|mount| volumes.source(&uid, mount)).collect()
+            let source = if is_podman { source_for_podman } else { VolumeStore::source };
+            mounts.iter().map(|mount| source(&volumes, &uid, mount)).collect()
         });
         let sources = sources.await.map_err(|error| StartError::create(error.to_string()))?;
         let mount = |(mount, source): (&skein_model::runtime::Mount, PathBuf)| {
             let source = source.into_os_string().into_string();
             let source = source.map_err(|_| StartError::create("a volume's path is not valid UTF-8"))?;
-            if let VolumeLocation::Nfs(export) = &mount.place {
+            if let VolumeLocation::Nfs(export) = &mount.place
+                && !is_podman
+            {
                 return nfs::mount(export, &source, &mount.path, mount.read_only).map_err(StartError::configure);
             }
             Ok(Mount {
@@ -57,12 +62,7 @@ impl DockerEngine {
     }
 
     /// Asks the daemon's gate about the claims that a container may write to. `source` is its image.
-    pub(super) async fn pass_gate(
-        &self,
-        docker: &Docker,
-        spec: &ContainerSpec,
-        source: &str,
-    ) -> Result<(), StartError> {
+    pub(super) async fn pass_gate(&self, docker: &Api, spec: &ContainerSpec, source: &str) -> Result<(), StartError> {
         let written = spec.mounts.iter().filter(|mount| !mount.read_only);
         let folders = written.filter_map(|mount| match &mount.place {
             VolumeLocation::Host(path) if !path.starts_with('/') => Some(path.clone()),
@@ -74,6 +74,16 @@ impl DockerEngine {
             return Err(StartError::create(format!("image \"{source}\" is not on this node")));
         };
         gate.check(spec, id, folders).await.map_err(|message| StartError { reason: TAKING_SNAPSHOT, message })
+    }
+}
+
+/// Podman would make an empty folder in place of one that is missing, and an empty volume in place of NFS.
+fn source_for_podman(volumes: &VolumeStore, uid: &str, mount: &skein_model::runtime::Mount) -> Result<PathBuf, String> {
+    let source = volumes.source(uid, mount)?;
+    match &mount.place {
+        VolumeLocation::Nfs(export) => volumes.mount_nfs(uid, export, &source),
+        VolumeLocation::Smb(_) => Ok(source),
+        _ => source.metadata().map_err(|error| format!("{}: {error}", source.display())).map(|_| source),
     }
 }
 

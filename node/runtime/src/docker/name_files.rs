@@ -2,7 +2,9 @@
 //!
 //! Even for the network `none` an engine sets up a namespace, which takes about as long as the rest of the start. `NetworkDisabled`
 //! spares that, and the container still gets a namespace with loopback. But the engine then writes no such files, so they are written
-//! here and mounted. The engine passes a sandbox's mounts at these three paths on to the containers that join it.
+//! here and mounted. Docker passes a sandbox's mounts at these three paths on to the containers that join it.
+//!
+//! Podman passes nothing on and writes no resolver for such a sandbox. So there the files are always written here.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, Permissions};
@@ -17,8 +19,11 @@ use skein_folders::{Reason, remove_tree};
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{ContainerInfo, ContainerRef};
 
+use super::resolver;
 use super::sandbox::is_sandbox;
 
+/// Where the files are in the data directory.
+pub(super) const FOLDER: &str = "sandboxes";
 /// The files, each mounted in `/etc`.
 const FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 /// The names that every pod knows.
@@ -37,7 +42,7 @@ pub(super) struct NameFiles(PathBuf);
 
 impl NameFiles {
     pub(super) fn new(data_dir: &Path) -> Self {
-        NameFiles(data_dir.join("sandboxes"))
+        NameFiles(data_dir.join(FOLDER))
     }
 
     /// Gives a new sandbox its files and turns the engine's networking off, unless the pod needs it. `api` is the minor version of
@@ -49,10 +54,7 @@ impl NameFiles {
         if network.sysctls.keys().any(|name| name.contains("ipv6")) {
             return;
         }
-        let own: Vec<String> = network.hosts.iter().map(|(names, address)| format!("{address}\t{names}\n")).collect();
-        let hosts = format!("{LOCAL_HOSTS}{}", own.concat());
-        let files = FILES.into_iter().zip([hosts, format!("{hostname}\n"), resolver]);
-        match files.map(|(name, text)| self.write(&network.id, name, &text)).collect::<io::Result<Vec<Mount>>>() {
+        match self.write_all(network, hostname, resolver) {
             Ok(mounts) => host.mounts = Some(mounts),
             Err(error) => {
                 tracing::warn!("pod {} starts more slowly: {}: {error}", network.pod, self.0.display());
@@ -63,6 +65,28 @@ impl NameFiles {
             host.sysctls.get_or_insert_default().insert("net.ipv6.conf.all.disable_ipv6".to_owned(), "1".to_owned());
         }
         body.network_disabled = Some(true);
+    }
+
+    /// Gives a new sandbox its files, with the machine's part of the resolver filled in, and leaves nothing to the engine.
+    pub(super) fn prepare_always(&self, network: &PodNetwork, body: &mut ContainerCreateBody) -> io::Result<()> {
+        let host = body.host_config.get_or_insert_default();
+        let resolver = resolver::completed(host.dns.take(), host.dns_search.take(), host.dns_options.take());
+        host.extra_hosts = None;
+        host.mounts = Some(self.write_all(network, body.hostname.as_deref().unwrap_or(&network.pod), resolver)?);
+        Ok(())
+    }
+
+    /// The mounts of a sandbox's files. Fails if one is missing, in whose place Podman would make a folder.
+    pub(super) fn mounts(&self, id: &ContainerRef) -> io::Result<Vec<Mount>> {
+        let folder = std::path::absolute(self.folder(id))?;
+        FILES.into_iter().map(|name| fs::metadata(folder.join(name)).map(|_| mount(&folder, name))).collect()
+    }
+
+    fn write_all(&self, network: &PodNetwork, hostname: &str, resolver: String) -> io::Result<Vec<Mount>> {
+        let own: Vec<String> = network.hosts.iter().map(|(names, address)| format!("{address}\t{names}\n")).collect();
+        let hosts = format!("{LOCAL_HOSTS}{}", own.concat());
+        let files = FILES.into_iter().zip([hosts, format!("{hostname}\n"), resolver]);
+        files.map(|(name, text)| self.write(&network.id, name, &text)).collect()
     }
 
     /// Writes the files again that were deleted while their sandbox, whose `/etc` is at `etc`, still has them mounted. The engine would
@@ -106,12 +130,16 @@ impl NameFiles {
         fs::write(&path, text)?;
         // The containers may run as any user.
         fs::set_permissions(&path, Permissions::from_mode(0o644))?;
-        Ok(Mount {
-            typ: Some(MountType::BIND),
-            source: Some(path.to_string_lossy().into_owned()),
-            target: Some(format!("/etc/{name}")),
-            ..Mount::default()
-        })
+        Ok(mount(&folder, name))
+    }
+}
+
+fn mount(folder: &Path, name: &str) -> Mount {
+    Mount {
+        typ: Some(MountType::BIND),
+        source: Some(folder.join(name).to_string_lossy().into_owned()),
+        target: Some(format!("/etc/{name}")),
+        ..Mount::default()
     }
 }
 

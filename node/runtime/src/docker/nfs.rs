@@ -4,8 +4,7 @@
 use bollard::models::{Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig};
 use skein_model::runtime::storage::NfsExport;
 
-/// The engine calls the kernel itself, which negotiates no version and would take 3, with its need for a lock daemon.
-const DEFAULT_VERSION: &str = "nfsvers=4.1";
+use crate::volumes::DEFAULT_NFS_VERSION;
 
 /// Mounts `path` of a server at `target`. Errors are user-facing messages.
 pub(super) fn mount(export: &NfsExport, path: &str, target: &str, read_only: bool) -> Result<Mount, String> {
@@ -16,7 +15,7 @@ pub(super) fn mount(export: &NfsExport, path: &str, target: &str, read_only: boo
     }
     let mut options = vec![format!("addr={server}")];
     if !export.options.iter().any(|option| option.contains("vers=")) {
-        options.push(DEFAULT_VERSION.to_owned());
+        options.push(DEFAULT_NFS_VERSION.to_owned());
     }
     options.extend(export.options.iter().cloned());
     options.extend(read_only.then(|| "ro".to_owned()));

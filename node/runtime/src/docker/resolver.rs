@@ -5,6 +5,8 @@ use bollard::models::HostConfig;
 use skein_model::runtime::network::Dns;
 
 const OF_HOST: &str = "/etc/resolv.conf";
+/// Has the servers behind the stub of systemd-resolved.
+const OF_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 /// The most search domains, as in Kubernetes. Further ones are left out.
 const MAX_SEARCHES: usize = 32;
 
@@ -22,6 +24,36 @@ pub(super) fn configure(dns: Option<&Dns>, config: HostConfig) -> HostConfig {
         dns_options: non_empty(dns.options.clone()),
         ..config
     }
+}
+
+/// The text of the file, with the machine's servers, domains or options where none are given, as Docker writes it.
+pub(super) fn completed(
+    servers: Option<Vec<String>>,
+    domains: Option<Vec<String>>,
+    options: Option<Vec<String>>,
+) -> String {
+    // A machine without such a file has nothing to pass on.
+    let files = [OF_HOST, OF_RESOLVED].map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    let of_host = files.iter().find(|text| !servers_in(text).is_empty()).unwrap_or(&files[0]);
+    let servers = servers.unwrap_or_else(|| servers_in(of_host));
+    let domains = domains.unwrap_or_else(|| values(of_host, "search").filter(|domain| domain != ".").collect());
+    let options = options.unwrap_or_else(|| values(of_host, "options").collect());
+    let line = |key: &str, values: &[String]| (!values.is_empty()).then(|| format!("{key} {}\n", values.join(" ")));
+    let servers = servers.chunks(1).filter_map(|server| line("nameserver", server));
+    line("search", &domains).into_iter().chain(servers).chain(line("options", &options)).collect()
+}
+
+/// The servers that a pod can reach.
+fn servers_in(text: &str) -> Vec<String> {
+    let is_reached = |server: &String| server.parse::<std::net::Ipv4Addr>().is_ok_and(|server| !server.is_loopback());
+    values(text, "nameserver").filter(is_reached).collect()
+}
+
+fn values<'a>(text: &'a str, key: &'a str) -> impl Iterator<Item = String> + 'a {
+    let lines = text.lines().filter(move |line| line.split_whitespace().next() == Some(key));
+    lines
+        .flat_map(|line| line.split_whitespace().skip(1).take_while(|word| !word.starts_with(['#', ';'])))
+        .map(str::to_owned)
 }
 
 fn searches(dns: &Dns, of_host: &str) -> Vec<String> {
@@ -43,6 +75,13 @@ fn searches(dns: &Dns, of_host: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pod_gets_only_those_servers_of_the_machine_that_it_can_reach() {
+        let text =
+            "nameserver 127.0.0.53\nnameserver 192.0.2.1 # by DHCP\n#nameserver 192.0.2.2\nnameserver fe80::1%eth0\n";
+        assert_eq!(servers_in(text), ["192.0.2.1"]);
+    }
 
     #[test]
     fn the_machines_domains_come_after_the_clusters_and_before_the_pods_own() {

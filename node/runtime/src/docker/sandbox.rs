@@ -11,7 +11,6 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, HostConfig};
 use bollard::query_parameters::CreateContainerOptions;
 use skein_model::runtime::network::{PodNetwork, SANDBOX};
@@ -19,6 +18,7 @@ use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, Container
 use tokio::time::sleep;
 
 use super::super::engine::StartError;
+use super::api::Api;
 use super::connection::Address;
 use super::container::{self, NodeLabels};
 use super::{DockerEngine, installed, messages, pause};
@@ -162,7 +162,7 @@ impl DockerEngine {
     }
 
     /// Creates the sandbox unless it exists. Returns its container id.
-    async fn create_sandbox(&self, docker: &Docker, network: &PodNetwork) -> Result<String, StartError> {
+    async fn create_sandbox(&self, docker: &Api, network: &PodNetwork) -> Result<String, StartError> {
         let spec = spec(network);
         let name = container::name(&spec);
         if let Some(id) = self.created(docker, &name, &spec).await? {
@@ -170,7 +170,14 @@ impl DockerEngine {
         }
         let mut body = create_body(&self.owner, network);
         body.host_config.iter_mut().for_each(|host| host.oom_score_adj = self.possible_oom_score(OOM_SCORE_ADJ));
-        self.name_files.prepare(network, docker.client_version().minor_version, &mut body);
+        if let Some(podman) = docker.podman {
+            let written = self.name_files.prepare_always(network, &mut body);
+            written
+                .map_err(|error| StartError::create(format!("its files in sandboxes/ cannot be written: {error}")))?;
+            podman.adapt(&mut body, pause::IMAGE, false).map_err(StartError::configure)?;
+        } else {
+            self.name_files.prepare(network, docker.client_version().minor_version, &mut body);
+        }
         let options = || Some(CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() });
         let mut created = docker.create_container(options(), body.clone()).await;
         if created.as_ref().is_err_and(messages::is_missing) {
@@ -219,21 +226,14 @@ impl DockerEngine {
                 "the containers of Docker at {at} are not seen from here: it runs in a virtual machine or elsewhere"
             ));
         }
-        if self.is_rootless.load(Ordering::Relaxed) {
-            return Some(installed::UNREACHABLE.to_owned());
-        }
-        self.is_podman
-            .load(Ordering::Relaxed)
-            .then(|| "Podman sets no DNS servers for containers on a network that it does not manage".to_owned())
+        self.is_rootless.load(Ordering::Relaxed).then(|| installed::UNREACHABLE.to_owned())
     }
 
     /// Queries the engine properties needed by [`Self::lacks_network`].
     pub(in super::super) async fn look_for_network(&self) -> Result<(), String> {
         let docker = self.connection.docker().await?;
-        let info = docker.info().await.map_err(|error| messages::of(&error))?;
-        let version = docker.version().await.map_err(|error| messages::of(&error))?;
+        let info = docker.info().await?;
         self.is_rootless.store(installed::is_rootless(&info), Ordering::Relaxed);
-        self.is_podman.store(installed::is_podman(&version), Ordering::Relaxed);
         Ok(())
     }
 

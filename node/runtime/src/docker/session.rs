@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::exec::{CreateExecOptions, ResizeExecOptions, StartExecOptions};
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::ResizeContainerTTYOptions;
@@ -27,6 +26,7 @@ use tokio::net::TcpStream;
 
 use super::super::attached::{Attached, ExecOptions, Input, Resizer, SessionError, Size, StdStreams};
 use super::super::dial::dial;
+use super::api::Api;
 use super::hijack::{hijack, output};
 use super::{DockerEngine, builtin, container, installed, messages};
 
@@ -51,10 +51,10 @@ impl Held {
 
 impl DockerEngine {
     /// Attaches to a container that is about to start.
-    pub(super) async fn hold(&self, docker: &Docker, engine_id: &str, spec: &ContainerSpec) -> Result<(), String> {
+    pub(super) async fn hold(&self, docker: &Api, engine_id: &str, spec: &ContainerSpec) -> Result<(), String> {
         let query = format!("stream=1&stdin={}&stdout=true&stderr={}", spec.stdin, !spec.tty);
-        let path = path(docker, &format!("containers/{engine_id}/attach?{query}"));
-        let connection = hijack(self.connection.address(), &path, &json!({})).await?;
+        let path = path(docker, &format!("containers/{engine_id}/attach?{query}&detachKeys="));
+        let connection = hijack(self.connection.address(), &path, None).await?;
         let (held, id) = (self.held.clone(), spec.id.clone());
         held.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id.clone(), (engine_id.to_owned(), connection));
         tokio::spawn(async move {
@@ -124,7 +124,7 @@ impl DockerEngine {
         }
         let path = path(&docker, &format!("exec/{exec}/start"));
         let how = json!({"Detach": false, "Tty": wires.tty});
-        let connection = hijack(self.connection.address(), &path, &how).await.map_err(SessionError::Failed)?;
+        let connection = hijack(self.connection.address(), &path, Some(how)).await.map_err(SessionError::Failed)?;
         let resize = wires.tty.then(|| {
             resizer(&docker, &exec, |docker, exec, size| {
                 async move {
@@ -151,8 +151,8 @@ impl DockerEngine {
         let tty = found.config.as_ref().and_then(|config| config.tty).unwrap_or(false);
         let ends_once = found.config.as_ref().and_then(|config| config.stdin_once).unwrap_or(false);
         let query = format!("stream=1&stdin={}&stdout={}&stderr={}", wires.stdin, wires.stdout, wires.stderr && !tty);
-        let path = path(&docker, &format!("containers/{engine_id}/attach?{query}"));
-        let connection = hijack(self.connection.address(), &path, &json!({})).await.map_err(SessionError::Failed)?;
+        let path = path(&docker, &format!("containers/{engine_id}/attach?{query}&detachKeys="));
+        let connection = hijack(self.connection.address(), &path, None).await.map_err(SessionError::Failed)?;
         let resize = tty.then(|| container_resizer(&docker, &engine_id));
         // The container's exit code belongs in the pod's status, not this session's.
         let outcome = futures::future::ready(Ok(0)).boxed();
@@ -193,7 +193,7 @@ impl AsyncWrite for StaysOpen {
 }
 
 /// A path of the engine's API, in the version that both sides speak.
-fn path(docker: &Docker, rest: &str) -> String {
+fn path(docker: &Api, rest: &str) -> String {
     let version = docker.client_version();
     format!("/v{}.{}/{rest}", version.major_version, version.minor_version)
 }
@@ -211,15 +211,15 @@ fn attached(
 }
 
 fn resizer(
-    docker: &Docker,
+    docker: &Api,
     id: &str,
-    tell: impl Fn(Docker, String, Size) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    tell: impl Fn(Api, String, Size) -> BoxFuture<'static, ()> + Send + Sync + 'static,
 ) -> Resizer {
     let (docker, id) = (docker.clone(), id.to_owned());
     Box::new(move |size| tell(docker.clone(), id.clone(), size))
 }
 
-fn container_resizer(docker: &Docker, engine_id: &str) -> Resizer {
+fn container_resizer(docker: &Api, engine_id: &str) -> Resizer {
     resizer(docker, engine_id, |docker, engine_id, size| {
         async move {
             let options = ResizeContainerTTYOptions { h: size.height.into(), w: size.width.into() };
@@ -229,7 +229,7 @@ fn container_resizer(docker: &Docker, engine_id: &str) -> Resizer {
     })
 }
 
-async fn exit_code(docker: &Docker, exec: &str) -> Result<i32, String> {
+async fn exit_code(docker: &Api, exec: &str) -> Result<i32, String> {
     for _ in 0..OUTCOME_TRIES {
         let ended = docker.inspect_exec(exec).await.map_err(|error| messages::of(&error))?;
         if ended.running != Some(true)

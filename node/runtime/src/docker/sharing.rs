@@ -13,11 +13,12 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use skein_images::{Body, Credentials, EngineImage, Ensured, Wish};
-use skein_model::runtime::reference::{Reference, familiar};
+use skein_model::runtime::reference::Reference;
 use skein_model::runtime::{ContainerSpec, Login, PullPolicy};
 use skein_values::time::parse_rfc3339;
 use tokio::sync::{Mutex, mpsc};
 
+use super::api::Api;
 use super::connection::{Address, Connection};
 use super::{DockerEngine, image, installed, messages};
 use crate::engine::{Engine as _, ImageError};
@@ -77,8 +78,8 @@ struct ImageEngine {
 ///
 /// The containerd store gives every image such a name, with its id as the digest. Recent engines say which ones they have built.
 /// Of the others, one that has all its architectures is taken for a build if it has a parent here, was tagged as soon as it was made,
-/// or has a bare name: if that is Docker Hub's it is public, and no secret guards it.
-fn pulled_from(summary: &ImageSummary, inspected: &Value) -> BTreeSet<String> {
+/// or has a bare name: if that is Docker Hub's it is public, and no secret guards it. Podman too gives every image such a name.
+fn pulled_from(summary: &ImageSummary, inspected: &Value, is_podman: bool) -> BTreeSet<String> {
     let (id, is_whole) = (summary.id.as_str(), summary.manifests.iter().flatten().all(|manifest| manifest.available));
     let is_built = inspected["Identity"]["Build"].as_array().is_some_and(|builds| !builds.is_empty());
     let tagged_s = inspected["Metadata"]["LastTagTime"].as_str().and_then(parse_rfc3339).map(|ms| ms / 1000);
@@ -88,7 +89,9 @@ fn pulled_from(summary: &ImageSummary, inspected: &Value) -> BTreeSet<String> {
         let reference = Reference::parse(named)?;
         let name = reference.familiar().name;
         let is_own_registry = ["localhost:7500/", "127.0.0.1:7500/"].iter().any(|own| named.starts_with(own));
-        let is_unknown = reference.digest.as_deref() == Some(id) && inspected["Identity"]["Pull"].is_null();
+        let is_built = is_built || (is_podman && named.starts_with(image::PODMANS_REGISTRY));
+        let is_unknown =
+            (is_podman || reference.digest.as_deref() == Some(id)) && inspected["Identity"]["Pull"].is_null();
         let is_own = is_built || is_own_registry || (is_unknown && is_whole && (looks_built || !name.contains('/')));
         (!is_own).then_some(name)
     };
@@ -99,12 +102,15 @@ fn key_of(summary: &ImageSummary) -> (String, BTreeSet<String>) {
     (summary.id.clone(), summary.repo_tags.iter().cloned().collect())
 }
 
-fn described(summary: &ImageSummary, inspected: &Value) -> EngineImage {
+fn described(api: &Api, summary: &ImageSummary, inspected: &Value) -> EngineImage {
     let rootfs = json!({"diff_ids": inspected["RootFS"]["Layers"]});
     EngineImage {
         id: summary.id.clone(),
-        names: summary.repo_tags.iter().chain(&summary.repo_digests).filter_map(|name| familiar(name)).collect(),
-        pulled_from: pulled_from(summary, inspected),
+        names: [&summary.repo_tags, &summary.repo_digests]
+            .into_iter()
+            .flat_map(|names| image::names(api, names))
+            .collect(),
+        pulled_from: pulled_from(summary, inspected, api.podman.is_some()),
         created_ms: u64::try_from(summary.created).unwrap_or(0).saturating_mul(1000),
         tagged_ms: inspected["Metadata"]["LastTagTime"].as_str().and_then(parse_rfc3339).unwrap_or(0),
         bytes: u64::try_from(summary.size).unwrap_or(0),
@@ -144,7 +150,7 @@ impl skein_images::Engine for ImageEngine {
                         Err(error) => tracing::debug!("image {} is not shared: {}", summary.id, messages::of(&error)),
                     }
                 }
-                images.extend(inspected.get(&key).map(|found| described(summary, found)));
+                images.extend(inspected.get(&key).map(|found| described(&docker, summary, found)));
             }
             Ok(images)
         })
@@ -260,7 +266,7 @@ mod tests {
         ] {
             let repo_digests = vec![format!("{name}@{digest}")];
             let summary = ImageSummary { id: id.clone(), repo_digests, ..ImageSummary::default() };
-            let found = pulled_from(&summary, &json!({"Identity": identity}));
+            let found = pulled_from(&summary, &json!({"Identity": identity}), false);
             assert_eq!(found.contains(name), is_pulled, "{name} {identity}");
             assert_eq!(found.is_empty(), !is_pulled, "{name} {identity}");
         }
@@ -271,7 +277,7 @@ mod tests {
         let id = format!("sha256:{}", "a".repeat(64));
         let summary =
             ImageSummary { repo_digests: vec![format!("team/web@{id}")], id, created: 10, ..ImageSummary::default() };
-        let tagged = |at: &str| pulled_from(&summary, &json!({"Metadata": {"LastTagTime": at}})).len();
+        let tagged = |at: &str| pulled_from(&summary, &json!({"Metadata": {"LastTagTime": at}}), false).len();
         assert_eq!([tagged("1970-01-01T00:00:12.5Z"), tagged("1970-01-01T01:00:00Z")], [0, 1]);
     }
 }

@@ -18,6 +18,8 @@ use tokio::time::timeout;
 
 use super::{DockerEngine, sandbox};
 
+/// Where the files are in the data directory.
+pub(super) const FOLDER: &str = "termination-messages";
 /// Marks a container whose log stands in for its message.
 const LABEL_FALLBACK: &str = "skein.dev/message-from-log";
 /// How much of the file and of the log is read, from their ends, as in the kubelet.
@@ -35,7 +37,7 @@ pub(super) struct MessageFiles(PathBuf);
 
 impl MessageFiles {
     pub(super) fn new(data_dir: &Path) -> Self {
-        MessageFiles(data_dir.join("termination-messages"))
+        MessageFiles(data_dir.join(FOLDER))
     }
 
     /// Gives a new container its file, and notes its policy.

@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::models::{ContainerCreateBody, HostConfig};
 use bollard::query_parameters::{CreateContainerOptions, ListContainersOptions, StartContainerOptions};
 use skein_model::runtime::ContainerRef;
 use tokio::time::Instant;
 
+use super::api::Api;
 use super::{DockerEngine, messages, pause, remove};
 
 /// How long starts may fail or last before the engine is tried.
@@ -73,7 +73,7 @@ impl DockerEngine {
         let answered = self.connection.docker().await?.ping().await;
         answered
             .map(drop)
-            .map_err(|error| format!("no Docker engine answers at {}: {}", self.address(), messages::of(&error)))
+            .map_err(|error| format!("no container engine answers at {}: {}", self.address(), messages::of(&error)))
     }
 
     /// Tries a start, if those of pods have not succeeded lately.
@@ -87,33 +87,8 @@ impl DockerEngine {
             format!("skein-trial-{}", self.owner.node.chars().filter(char::is_ascii_alphanumeric).collect::<String>());
         // A daemon that was killed may have left one.
         remove(&docker, &name).await?;
-        let started = self.trials.observe(self.start_pause(&docker, &name)).await;
+        let started = self.trials.observe(start_pause(&docker, &name, &self.importing)).await;
         started.and(remove(&docker, &name).await)
-    }
-
-    async fn start_pause(&self, docker: &Docker, name: &str) -> Result<(), String> {
-        let create = || {
-            let body = ContainerCreateBody {
-                image: Some(pause::IMAGE.to_owned()),
-                entrypoint: Some(vec![pause::PATH.to_owned()]),
-                network_disabled: Some(true),
-                host_config: Some(HostConfig { network_mode: Some("none".to_owned()), ..HostConfig::default() }),
-                ..ContainerCreateBody::default()
-            };
-            docker.create_container(
-                Some(CreateContainerOptions { name: Some(name.to_owned()), ..Default::default() }),
-                body,
-            )
-        };
-        let alone = self.importing.lock().await;
-        let mut created = create().await;
-        if created.as_ref().is_err_and(messages::is_missing) {
-            pause::import(docker).await?;
-            created = create().await;
-        }
-        drop(alone);
-        let id = created.map_err(|error| messages::of(&error))?.id;
-        docker.start_container(&id, None::<StartContainerOptions>).await.map_err(|error| messages::of(&error))
     }
 
     /// The containers whose first processes are still there.
@@ -148,6 +123,31 @@ impl DockerEngine {
         let is_raised = wanted >= own.unwrap_or(0).max(0);
         (is_raised || (!is_confined && may_lower_oom_scores())).then_some(wanted)
     }
+}
+
+/// Starts the container that cannot be at fault. `importing` is held while its image may be imported.
+pub(super) async fn start_pause(docker: &Api, name: &str, importing: &tokio::sync::Mutex<()>) -> Result<(), String> {
+    let create = || {
+        let body = ContainerCreateBody {
+            image: Some(pause::IMAGE.to_owned()),
+            entrypoint: Some(vec![pause::PATH.to_owned()]),
+            network_disabled: Some(true),
+            stop_timeout: Some(0),
+            host_config: Some(HostConfig { network_mode: Some("none".to_owned()), ..HostConfig::default() }),
+            ..ContainerCreateBody::default()
+        };
+        docker
+            .create_container(Some(CreateContainerOptions { name: Some(name.to_owned()), ..Default::default() }), body)
+    };
+    let alone = importing.lock().await;
+    let mut created = create().await;
+    if created.as_ref().is_err_and(messages::is_missing) {
+        pause::import(docker).await?;
+        created = create().await;
+    }
+    drop(alone);
+    let id = created.map_err(|error| messages::of(&error))?.id;
+    docker.start_container(&id, None::<StartContainerOptions>).await.map_err(|error| messages::of(&error))
 }
 
 /// Whether root on this machine may. In an unprivileged container it has the capability only for its own namespace.

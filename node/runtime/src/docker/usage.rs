@@ -7,7 +7,6 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::models::{ContainerMemoryStats, ContainerStatsResponse};
 use bollard::query_parameters::{ListContainersOptions, StatsOptions};
 use futures::{StreamExt as _, stream};
@@ -16,6 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use super::super::usage::{Counter, Counters, Processes};
+use super::api::Api;
 use super::cgroups::Group;
 use super::sandbox::is_sandbox;
 use super::{DockerEngine, messages};
@@ -50,7 +50,7 @@ impl DockerEngine {
     }
 
     /// Those whose control groups are seen from here. The engine is asked only where the groups of new ones are.
-    async fn counted_by_kernel(&self, docker: &Docker, ours: &BTreeMap<ContainerRef, String>) -> Counters {
+    async fn counted_by_kernel(&self, docker: &Api, ours: &BTreeMap<ContainerRef, String>) -> Counters {
         let mut known = std::mem::take(&mut *self.groups());
         known.retain(|id, _| ours.contains_key(id));
         let new: Vec<(ContainerRef, String)> =
@@ -85,7 +85,7 @@ impl DockerEngine {
     }
 }
 
-async fn counter(docker: &Docker, id: ContainerRef, engine_id: &str) -> Option<(ContainerRef, Counter)> {
+async fn counter(docker: &Api, id: ContainerRef, engine_id: &str) -> Option<(ContainerRef, Counter)> {
     // One-shot, or the engine waits for a second sample.
     let options = StatsOptions { stream: false, one_shot: true };
     let mut answers = Box::pin(docker.stats(engine_id, Some(options)));

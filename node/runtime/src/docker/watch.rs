@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::models::ContainerSummaryStateEnum;
 use bollard::query_parameters::{EventsOptions, ListContainersOptions, ListImagesOptions};
 use futures::StreamExt as _;
@@ -15,7 +14,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::super::ledger::Ledger;
 use super::super::{architecture, timestamp};
-use super::{DockerEngine, container, installed, messages};
+use super::api::Api;
+use super::{DockerEngine, container, image, installed, messages};
 
 /// The interval for relisting containers and capacity.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,10 +58,11 @@ struct Watcher<'a> {
 
 impl Watcher<'_> {
     /// Follows the engine until it becomes unavailable, and returns the reason.
-    async fn follow(&mut self, docker: &Docker) -> String {
+    async fn follow(&mut self, docker: &Api) -> String {
         let mut filters = self.engine.owner.filter(None);
         filters.insert("type".to_owned(), vec!["container".to_owned()]);
-        filters.insert("event".to_owned(), vec!["die".to_owned(), "oom".to_owned(), "destroy".to_owned()]);
+        let ends = if docker.podman.is_some() { ["die", "died", "remove"] } else { ["die", "oom", "destroy"] };
+        filters.insert("event".to_owned(), ends.map(str::to_owned).into());
         // The stream begins when it is first read: from before, so that nothing falls between it and the first list.
         let since = Some((timestamp::now_ms() / 1000).saturating_sub(1).to_string());
         let options = EventsOptions { since, filters: Some(filters), ..EventsOptions::default() };
@@ -93,23 +94,23 @@ impl Watcher<'_> {
                     }
                     return Ok(());
                 }
-                self.reconcile(docker).await?;
+                self.reconcile(docker).await.map_err(|error| messages::of(&error))?;
                 if refresh { self.refresh(docker).await } else { Ok(()) }
             };
             match timeout(REFRESH_LIMIT, work).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => return self.away(&messages::of(&error)),
+                Ok(Err(why)) => return self.away(&why),
                 Err(_) => return self.away("it did not answer in time"),
             }
         }
     }
 
     fn away(&self, why: &str) -> String {
-        format!("no Docker engine answers at {}: {why}", self.engine.connection.address())
+        format!("no container engine answers at {}: {why}", self.engine.connection.address())
     }
 
     /// Reports exits that the event stream missed.
-    async fn reconcile(&mut self, docker: &Docker) -> Result<(), bollard::errors::Error> {
+    async fn reconcile(&mut self, docker: &Api) -> Result<(), bollard::errors::Error> {
         // Read before listing: containers started later may be missing from the list.
         let running = self.ledger.all_running();
         if running.is_empty() {
@@ -161,7 +162,7 @@ impl Watcher<'_> {
         }
     }
 
-    async fn refresh(&mut self, docker: &Docker) -> Result<(), bollard::errors::Error> {
+    async fn refresh(&mut self, docker: &Api) -> Result<(), String> {
         let info = docker.info().await?;
         self.engine.is_rootless.store(installed::is_rootless(&info), Ordering::Relaxed);
         self.engine.lacks_cgroups.store(installed::lacks_cgroups(&info), Ordering::Relaxed);
@@ -172,20 +173,21 @@ impl Watcher<'_> {
             limitations.iter().for_each(|why| tracing::warn!("{why}"));
             self.limitations = limitations;
         }
-        let listed = docker.list_images(None::<ListImagesOptions>).await?;
+        let listed = docker.list_images(None::<ListImagesOptions>).await.map_err(|error| messages::of(&error))?;
         let mut images: Vec<(u64, String)> = listed
             .into_iter()
             .flat_map(|image| {
                 let size = u64::try_from(image.size).unwrap_or(0);
-                image.repo_tags.into_iter().filter(|tag| tag != "<none>:<none>").map(move |tag| (size, tag))
+                image::names(docker, &image.repo_tags).into_iter().map(move |tag| (size, tag))
             })
             .collect();
         images.sort_by(|one, other| other.cmp(one));
         let positive = |number: Option<i64>| number.and_then(|number| u64::try_from(number).ok()).unwrap_or(0);
+        let scheme = if docker.podman.is_some() { "podman" } else { "docker" };
         self.tell(Capacity {
             ready: true,
             message: String::new(),
-            runtime_version: format!("docker://{}", info.server_version.unwrap_or_default()),
+            runtime_version: format!("{scheme}://{}", info.server_version.unwrap_or_default()),
             cpu_millis: positive(info.ncpu) * 1000,
             memory_bytes: positive(info.mem_total),
             max_pods: self.engine.max_pods,

@@ -1,4 +1,5 @@
-//! Mounts the SMB shares of pods. The engine could, but it stores the options of a mount and repeats them in its errors.
+//! Mounts the SMB shares of pods. The engine could, but it stores the options of a mount and repeats them in its errors. NFS is
+//! mounted here only for Podman.
 //!
 //! 1. Only a child process touches a share, for a limited time. The daemon reads the table of mounts, and the folders above them.
 //! 2. The password reaches that child through a pipe, and the kernel in a call of its own.
@@ -15,7 +16,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use skein_model::runtime::storage::SmbMount;
+use skein_model::runtime::storage::{NfsExport, SmbMount};
 
 use self::helper::Job;
 pub use self::helper::{SHARE_VERB, share_main};
@@ -42,6 +43,13 @@ impl Shares {
         let target = self.root.join(uid).join(volume);
         self.wanted().insert(target.clone(), mount.clone());
         ensure_mounted(&target, mount)
+    }
+
+    /// Mounts an export for a pod, unless it is mounted. Returns the mount point.
+    pub(super) fn mount_nfs(&self, uid: &str, name: &str, export: NfsExport) -> Result<PathBuf, String> {
+        let target = self.root.join(uid).join(name);
+        let share = format!("{}:{}", export.server, export.path);
+        run_unless_mounted(&target, &share, &Job::MountNfs { target: target.clone(), export }).map(|()| target)
     }
 
     /// Where a part of a pod's share is on the host. The share is mounted again if somebody has unmounted it.
@@ -100,16 +108,21 @@ impl Shares {
 }
 
 fn ensure_mounted(target: &Path, mount: &SmbMount) -> Result<(), String> {
+    let job = Job::Mount { target: target.to_owned(), mount: Box::new(mount.clone()) };
+    run_unless_mounted(target, &mount.share.to_string(), &job)
+}
+
+fn run_unless_mounted(target: &Path, share: &str, job: &Job) -> Result<(), String> {
     if is_mounted(target)? {
         return Ok(());
     }
-    let failed = |why: String| format!("{} cannot be mounted: {why}", mount.share);
+    let failed = |why: String| format!("{share} cannot be mounted: {why}");
     if !nix::unistd::geteuid().is_root() {
         return Err(failed("that needs skein to run as root".to_owned()));
     }
     let made = DirBuilder::new().recursive(true).mode(0o700).create(target);
     made.map_err(|error| failed(format!("{}: {error}", target.display())))?;
-    helper::run(&Job::Mount { target: target.to_owned(), mount: Box::new(mount.clone()) }).map(drop).map_err(failed)
+    helper::run(job).map(drop).map_err(failed)
 }
 
 fn is_mounted(target: &Path) -> Result<bool, String> {

@@ -1,4 +1,5 @@
-//! A per-test Docker engine in an isolated network namespace. Both are removed on drop, even if the test fails.
+//! A per-test Docker engine in an isolated network namespace. Both are removed on drop, even if the test fails. With
+//! `SKEIN_PODMAN_HOST` set it is Podman.
 #![allow(unreachable_pub)]
 
 use std::fs::{self, File};
@@ -14,6 +15,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 static NUMBER: AtomicU32 = AtomicU32::new(0);
+
+/// Whether the tests run with Podman.
+pub fn is_podman() -> bool {
+    std::env::var_os("SKEIN_PODMAN_HOST").is_some()
+}
 
 /// The engine.
 pub struct Dockerd {
@@ -77,15 +83,15 @@ impl Dockerd {
     pub fn go(&mut self) {
         let log = File::options().create(true).append(true).open(self.dir.join("log")).unwrap();
         let at = |name: &str| self.dir.join(name).display().to_string();
-        let process = Command::new("nsenter")
-            .arg(format!("--net=/run/netns/{}", self.namespace))
-            .args(["dockerd", "--data-root", &at("data"), "--exec-root", &at("exec"), "--pidfile", &at("pid")])
-            .args(["-H", &self.host(), "--iptables=false", "--ip6tables=false", "--shutdown-timeout", "1"])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{}", self.namespace));
+        if is_podman() {
+            command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/support/podman")).arg(&self.dir);
+        } else {
+            command.args(["dockerd", "--data-root", &at("data"), "--exec-root", &at("exec"), "--pidfile", &at("pid")]);
+            command.args(["-H", &self.host(), "--iptables=false", "--ip6tables=false", "--shutdown-timeout", "1"]);
+        }
+        let process = command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         self.process = Some(process);
         let until = Instant::now() + Duration::from_secs(30);
         while !self.answers() {

@@ -24,6 +24,8 @@ pub struct Checkup {
     pub volumes: BTreeMap<String, Fill>,
     /// Whether the cluster's DNS does not answer its pods.
     pub is_dns_silent: bool,
+    /// Whether it runs pods as plain processes only because it found no engine at its first start.
+    pub found_no_engine: bool,
     /// Whether its engine drops memory limits.
     pub ignores_memory_limits: bool,
     /// Whether its firewall passes only those of its pods' packets whose address is translated, as it is for DNS and Services.

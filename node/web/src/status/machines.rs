@@ -60,6 +60,7 @@ pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
                 full_disk(machine),
                 firewall(facts, machine),
                 ignored_limits(facts, machine),
+                no_engine(facts, machine),
                 trash(facts, machine),
                 second_folders(facts, machine),
             ]
@@ -181,6 +182,22 @@ fn firewall(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     })
 }
 
+fn no_engine(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+    let name = &machine.name;
+    facts.checkups.get(name).filter(|checkup| checkup.found_no_engine && machine.role == "member")?;
+    Some(Trouble {
+        id: format!("engine {name}"),
+        level: Level::Warning,
+        about: Some(about(machine)),
+        title: format!("{name} runs pods as plain processes."),
+        detail: "It found no container engine at its first start. Its pods get no images and no isolation.".to_owned(),
+        advice: "Drain it, install Docker or Podman, and start skein there with --runtime docker. To keep it so, start it with --runtime process."
+            .to_owned(),
+        command: "sudo skein doctor".to_owned(),
+        ..Trouble::default()
+    })
+}
+
 fn ignored_limits(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
     facts.checkups.get(name).filter(|checkup| checkup.ignores_memory_limits)?;
@@ -236,11 +253,11 @@ fn failure(node: &Value, is_member: bool) -> Option<Ailment<'_>> {
     let (what, why, advice) = if disk["reason"] == "DiskRefusesWrites" {
         ("cannot write to its disk", disk, "Make room on that disk, or repair it.")
     } else if is_member && ready["status"] == "False" {
-        ("cannot run containers", ready, "Start Docker there.")
+        ("cannot run containers", ready, "Start Docker or Podman there.")
     } else if has_failed("EngineDisk") || has_failed("StateDisk") || has_failed("VolumeDisk") {
         ("cannot write to its disk", unfit, "Make room on that disk, or repair it. It gets no new pods until then.")
     } else if has_failed("Engine") {
-        ("cannot run containers", unfit, "Restart Docker there. It gets no new pods until then.")
+        ("cannot run containers", unfit, "Restart Docker or Podman there. It gets no new pods until then.")
     } else if has_failed("Mounts") {
         ("cannot mount volumes", unfit, "It gets no new pods until that is mended.")
     } else if network["reason"] == "TunnelBlocked" {

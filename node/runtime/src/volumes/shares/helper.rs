@@ -12,11 +12,11 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use serde::{Deserialize, Serialize};
 use skein_kernel::mount::Context;
-use skein_model::runtime::storage::SmbMount;
+use skein_model::runtime::storage::{NfsExport, SmbMount};
 use skein_values::shares::Protocol;
 
 use crate::servers;
-use crate::volumes::beneath;
+use crate::volumes::{DEFAULT_NFS_VERSION, beneath};
 
 /// The hidden verb that runs [`share_main`].
 pub const SHARE_VERB: &str = "__share";
@@ -37,6 +37,10 @@ pub(super) enum Job {
     Mount {
         target: PathBuf,
         mount: Box<SmbMount>,
+    },
+    MountNfs {
+        target: PathBuf,
+        export: NfsExport,
     },
     /// Resolves a `subPath`.
     Find {
@@ -90,6 +94,7 @@ pub fn share_main() -> io::Result<()> {
     let job = serde_json::from_reader(io::stdin()).map_err(|_| io::Error::other("this command is the daemon's own"))?;
     let result: Result<PathBuf, String> = match job {
         Job::Mount { target, mount } => mount_smb(&target, &mount).map(|()| target),
+        Job::MountNfs { target, export } => mount_nfs(&target, &export).map(|()| target),
         Job::Find { root, part } => beneath::find(&root, &part, true).map_err(|error| error.to_string()),
         Job::Unmount { target } => umount2(&target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
             .map(|()| target)
@@ -97,6 +102,28 @@ pub fn share_main() -> io::Result<()> {
     };
     serde_json::to_writer(io::stdout(), &result)?;
     io::stdout().flush()
+}
+
+fn mount_nfs(target: &Path, export: &NfsExport) -> Result<(), String> {
+    let mut context = Context::open(Protocol::Nfs.file_system())
+        .map_err(|error| format!("this node's kernel does not mount NFS: {error}"))?;
+    let host = export.server.trim_matches(['[', ']']);
+    let address = match export.server() {
+        Some(server) => servers::reach(&server).map_err(|why| format!("the {server} {why}"))?.to_string(),
+        None => host.to_owned(),
+    };
+    let own = [format!("source=:{}", export.path), format!("addr={address}")];
+    let has_version = export.options.iter().any(|option| option.contains("vers="));
+    // Times of access are the server's matter.
+    let written = export.options.iter().map(String::as_str);
+    let written = written.filter(|option| !IDLE_OPTIONS.contains(option) && !option.ends_with("atime"));
+    let all = own.iter().map(String::as_str).chain((!has_version).then_some(DEFAULT_NFS_VERSION)).chain(written);
+    for option in all {
+        let (name, value) =
+            option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value.as_bytes())));
+        context.set(name, value).map_err(|error| format!("the kernel does not take its option {name}: {error}"))?;
+    }
+    context.mount(target).map_err(|error| format!("{error}; dmesg on this node may say more"))
 }
 
 fn mount_smb(target: &Path, mount: &SmbMount) -> Result<(), String> {

@@ -179,6 +179,7 @@ const BROKEN: &[SetUp] = &[
     ("A machine is off", |facts| condition(facts, ["Ready", "Unknown", "NodeStatusUnknown", ""])),
     ("Most machines are off", |facts| facts.leader = Some(Leader { name: "h1".into(), quorate: false })),
     ("A disk fills up", |facts| checkup(facts, "h2").disk = Some(Fill::new(32 << 30, 96))),
+    ("No engine was installed", |facts| checkup(facts, "h1").found_no_engine = true),
     ("A Raspberry Pi has a memory limit", |facts| {
         checkup(facts, "h1").ignores_memory_limits = true;
         object(facts, "Pod")["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "64Mi"}});

@@ -1,0 +1,126 @@
+//! The API of an engine that has answered. It is bollard's, but for the requests whose responses Podman words otherwise.
+
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bollard::Docker;
+use bollard::errors::Error;
+use bollard::models::{ContainerInspectResponse, ContainerSummary, SystemInfo};
+use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::Request;
+use serde_json::{Value, json};
+use skein_values::url::encode;
+use tokio::time::{Instant, timeout};
+
+use super::connection::Address;
+use super::podman::{self, Podman};
+use super::{messages, request};
+
+/// The largest response that is read, in bytes. A container takes some 3 KB in a list.
+const RESPONSE_LIMIT: usize = 64 << 20;
+/// How often Podman is asked for a list, which fails if a container is removed meanwhile.
+const LIST_TRIES: u32 = 4;
+/// How long Podman's description of itself is used. It runs the package manager for each, which takes seconds on a busy machine.
+const INFO_KEPT_FOR: Duration = Duration::from_secs(600);
+
+type InfoRequest = Shared<BoxFuture<'static, Result<SystemInfo, String>>>;
+
+/// The last request for Podman's description, and when it was sent. It outlives callers that give up, so that retries add no load.
+#[derive(Debug, Clone, Default)]
+pub(super) struct InfoCache(Arc<Mutex<Option<(Instant, InfoRequest)>>>);
+
+/// An engine, with a version of the API that both sides speak.
+#[derive(Debug, Clone)]
+pub(crate) struct Api {
+    pub(super) docker: Docker,
+    pub(super) address: Address,
+    /// `None`: it is Docker.
+    pub(super) podman: Option<Podman>,
+    pub(super) info: InfoCache,
+}
+
+impl Deref for Api {
+    type Target = Docker;
+
+    fn deref(&self) -> &Docker {
+        &self.docker
+    }
+}
+
+impl Api {
+    pub(super) fn with_timeout(self, limit: Duration) -> Api {
+        Api { docker: self.docker.with_timeout(limit), ..self }
+    }
+
+    /// The engine's description of itself. The error is a user-facing message.
+    pub(super) async fn info(&self) -> Result<SystemInfo, String> {
+        let docker = self.docker.clone();
+        let fresh = async move { docker.info().await.map_err(|error| messages::of(&error)) }.boxed();
+        if self.podman.is_none() {
+            return fresh.await;
+        }
+        let request = {
+            // An option cannot be left half changed.
+            let mut last = self.info.0.lock().unwrap_or_else(PoisonError::into_inner);
+            last.take_if(|(sent, request)| {
+                sent.elapsed() > INFO_KEPT_FOR || request.peek().is_some_and(Result::is_err)
+            });
+            last.get_or_insert_with(|| (Instant::now(), fresh.shared())).1.clone()
+        };
+        request.await
+    }
+
+    pub(super) async fn inspect_container(
+        &self,
+        name: &str,
+        options: Option<InspectContainerOptions>,
+    ) -> Result<ContainerInspectResponse, Error> {
+        if self.podman.is_none() {
+            return self.docker.inspect_container(name, options).await;
+        }
+        let size = options.is_some_and(|options| options.size);
+        let mut found = self.get(&format!("containers/{}/json?size={size}", encode(name))).await?;
+        found.pointer_mut("/State/Status").into_iter().for_each(podman::rename_state);
+        Ok(podman::as_created(serde_json::from_value(found)?))
+    }
+
+    pub(super) async fn list_containers(
+        &self,
+        options: Option<ListContainersOptions>,
+    ) -> Result<Vec<ContainerSummary>, Error> {
+        if self.podman.is_none() {
+            return self.docker.list_containers(options).await;
+        }
+        let ListContainersOptions { all, size, filters, .. } = options.unwrap_or_default();
+        let filters = encode(&json!(filters.unwrap_or_default()).to_string());
+        let path = format!("containers/json?all={all}&size={size}&filters={filters}");
+        let mut listed = self.get(&path).await;
+        for _ in 1..LIST_TRIES {
+            if listed.as_ref().is_err_and(messages::is_missing) {
+                listed = self.get(&path).await;
+            }
+        }
+        let mut listed = listed?;
+        let states = listed.as_array_mut().into_iter().flatten().filter_map(|summary| summary.get_mut("State"));
+        states.for_each(podman::rename_state);
+        Ok(serde_json::from_value(listed)?)
+    }
+
+    async fn get(&self, path: &str) -> Result<Value, Error> {
+        let head = Request::get(format!("/v{}/{path}", self.docker.client_version()));
+        let exchange = async {
+            let response = request::send(&self.address, head, Bytes::new()).await?;
+            if !response.status().is_success() {
+                return Err(request::refusal(response).await);
+            }
+            let body = Limited::new(response.into_body(), RESPONSE_LIMIT).collect().await;
+            Ok(serde_json::from_slice(&body.map_err(std::io::Error::other)?.to_bytes())?)
+        };
+        timeout(self.docker.timeout(), Box::pin(exchange)).await.map_err(|_| Error::RequestTimeoutError)?
+    }
+}

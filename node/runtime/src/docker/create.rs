@@ -1,0 +1,150 @@
+//! Creates a pod's container: everything between its spec and a container that is ready to start.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse};
+use bollard::query_parameters::CreateContainerOptions;
+use skein_model::runtime::{ContainerRef, ContainerSpec};
+use tokio::task::spawn_blocking;
+
+use super::api::Api;
+use super::connection::Address;
+use super::podman::{self, Podman};
+use super::{DockerEngine, compose, container, folders, image, messages, name_files, sandbox, selinux, termination};
+use crate::engine::StartError;
+
+impl DockerEngine {
+    /// Creates it, or finds it created. The result is the engine's id.
+    pub(super) async fn create(&self, docker: &Api, spec: &ContainerSpec) -> Result<String, StartError> {
+        let name = container::name(spec);
+        if let Some(id) = self.created(docker, &name, spec).await? {
+            return Ok(id);
+        }
+        if compose::wanted_name(spec).is_some()
+            && let Some(renamed) = self.find(&spec.id).await.map_err(StartError::create)?.and_then(|found| found.id)
+        {
+            return Ok(renamed);
+        }
+        compose::check_writers(docker, spec).await?;
+        let network_of = self.shared(spec.network_of.as_ref()).await?;
+        self.restore_name_files(spec)?;
+        let mut body = container::create_body(&self.owner, spec, network_of.as_deref());
+        compose::weigh(spec, &mut body)?;
+        if let (Some(other), Some(host)) = (self.shared(spec.pid_of.as_ref()).await?, body.host_config.as_mut()) {
+            host.pid_mode = Some(format!("container:{other}"));
+        }
+        if let Some(host) = body.host_config.as_mut().filter(|host| host.oom_score_adj.is_none()) {
+            host.oom_score_adj = spec.extras.oom_score_adj.and_then(|wanted| self.possible_oom_score(wanted));
+        }
+        let source = self.image_of(spec);
+        if source != spec.image {
+            container::start_from(&mut body, &source, spec);
+        }
+        let security = &spec.security;
+        if security.user.is_none() && (security.non_root || security.group.is_some()) {
+            let of_image = image::user(docker, &source).await.map_err(StartError::create)?;
+            if security.non_root {
+                container::check_non_root(spec, &of_image).map_err(StartError::configure)?;
+            }
+            // A group needs a user beside it, with Docker.
+            body.user = security.group.map(|group| container::with_group(&of_image, group));
+        }
+        if let Some(host) = body.host_config.as_mut().filter(|_| !spec.mounts.is_empty()) {
+            Box::pin(self.pass_gate(docker, spec, &source)).await?;
+            let mut mounts = self.mounts(docker, spec).await?;
+            Box::pin(self.filler.prepare(docker, spec, &source, &mut mounts)).await?;
+            host.mounts = Some(mounts);
+            body.labels.get_or_insert_default().insert(folders::LABEL.to_owned(), self.folders_label(spec).await?);
+        }
+        self.message_files.prepare(spec, &mut body);
+        if let Some(podman) = docker.podman {
+            self.adapt(podman, docker, spec, &source, &mut body).await?;
+        }
+        let options = CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
+        match docker.create_container(Some(options), body).await {
+            Ok(created) => Ok(created.id),
+            Err(error) if messages::is_conflict(&error) => {
+                self.created(docker, &name, spec).await?.ok_or_else(|| StartError::create(messages::of(&error)))
+            }
+            Err(error) if messages::is_missing(&error) => Err(StartError::create(format!(
+                "image \"{}\" is not on this node: {}",
+                spec.image,
+                messages::of(&error)
+            ))),
+            Err(error) => Err(StartError::create(messages::of(&error))),
+        }
+    }
+
+    /// Completes a request for Podman. `source` is the container's image.
+    async fn adapt(
+        &self,
+        podman: Podman,
+        docker: &Api,
+        spec: &ContainerSpec,
+        source: &str,
+        body: &mut ContainerCreateBody,
+    ) -> Result<(), StartError> {
+        if let Some(sandbox) = spec.network_of.as_ref().filter(|id| sandbox::is_sandbox(id)) {
+            let files = self
+                .name_files
+                .mounts(sandbox)
+                .map_err(|error| StartError::create(format!("its files in sandboxes/ are missing: {error}")))?;
+            podman::join_sandbox(body.host_config.get_or_insert_default(), files);
+        }
+        let user = match &body.user {
+            Some(user) => user.clone(),
+            None => image::user(docker, source).await.map_err(StartError::create)?,
+        };
+        let is_root = matches!(user.split(':').next(), Some("" | "0" | "root"));
+        podman.adapt(body, &spec.image, is_root).map_err(StartError::configure)
+    }
+
+    /// Labels what a created container mounts, if SELinux confines it. `spec` is `None` for a sandbox.
+    pub(super) async fn label_mounts(
+        &self,
+        found: &ContainerInspectResponse,
+        spec: Option<&ContainerSpec>,
+    ) -> Result<(), StartError> {
+        // The paths of an engine elsewhere are not this machine's.
+        if !selinux::is_confined(found) || matches!(self.connection.address(), Address::Tcp(_)) {
+            return Ok(());
+        }
+        let found = found.clone();
+        let mounts: Vec<_> = spec.into_iter().flat_map(|spec| spec.mounts.clone()).collect();
+        let data_dir = self.volumes.data_dir().to_owned();
+        let own = [name_files::FOLDER, termination::FOLDER].map(|folder| data_dir.join(folder));
+        let is_own_file = move |path: &Path| own.iter().any(|folder| path.starts_with(folder));
+        let labelled = spawn_blocking(move || selinux::label_mounts(&found, &mounts, &data_dir, is_own_file)).await;
+        labelled.map_err(|error| StartError::create(error.to_string()))?.map_err(StartError::configure)
+    }
+
+    /// The engine's id of a container of the same pod that another one shares something with.
+    async fn shared(&self, other: Option<&ContainerRef>) -> Result<Option<String>, StartError> {
+        let Some(other) = other else { return Ok(None) };
+        let found = self.find(other).await.map_err(StartError::create)?;
+        let gone = || StartError::create(format!("container \"{}\" of its pod is not there", other.container));
+        found.and_then(|found| found.id).ok_or_else(gone).map(Some)
+    }
+
+    async fn folders_label(&self, spec: &ContainerSpec) -> Result<String, StartError> {
+        let volumes = Arc::clone(&self.volumes);
+        let mounts = spec.mounts.clone();
+        let label = spawn_blocking(move || folders::label(volumes.data_dir(), &mounts));
+        label.await.map_err(|error| StartError::create(error.to_string()))
+    }
+
+    /// The engine's id of the existing container of that name, if it is the intended one.
+    pub(super) async fn created(
+        &self,
+        docker: &Api,
+        name: &str,
+        spec: &ContainerSpec,
+    ) -> Result<Option<String>, StartError> {
+        match self.inspect(docker, name).await.map_err(StartError::create)? {
+            None => Ok(None),
+            Some(found) if self.is(&found, &spec.id) => Ok(found.id),
+            Some(_) => Err(StartError::create(format!("a container \"{name}\" exists and is not this node's"))),
+        }
+    }
+}
