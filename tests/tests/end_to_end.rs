@@ -46,6 +46,7 @@ mod network;
 mod notify;
 mod operators;
 mod page;
+mod platforms;
 mod pod_accounts;
 mod pod_security;
 mod programs;
