@@ -99,7 +99,7 @@ fn builds(cluster: &Cluster) -> Outcome<String> {
 
 fn images_are_kept_apart(cluster: &Cluster) -> Outcome<String> {
     let full = "skein.internal/anna/homework:1";
-    let id = typed(cluster, ADMINISTRATOR, &format!("docker images -q {full}"))?;
+    let id = typed(cluster, ADMINISTRATOR, &format!("docker images -q --no-trunc {full}"))?;
     for (name, image) in [("by-name", full), ("by-id", id.trim())] {
         answers(cluster, "ben", &format!("run {name} --image={image} --image-pull-policy=Never"), "created")?;
         let state = format!("get pod {name} -o jsonpath={{.status.containerStatuses}}");

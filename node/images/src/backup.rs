@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use serde_json::json;
 use skein_model::runtime::reference::familiar;
+use skein_values::image::namespace_of;
 
 use crate::choice::repository;
 use crate::fetch::Origin;
@@ -35,9 +36,11 @@ fn saved_name(view: &View, pin: &Pin) -> String {
 
 /// The build of a name that pods run, or else the newest one.
 fn build_of<'a>(view: &'a View, name: &str) -> Option<&'a Image> {
-    let pins = view.pins().filter(|pin| pin.image.is_own && (pin.name == name || alias(pin) == name));
+    // A namespace's name stands for nothing without its tag, whatever machines still have under it.
+    let is_shared = namespace_of(name).is_none();
+    let pins = view.pins().filter(|pin| pin.image.is_own && ((is_shared && pin.name == name) || alias(pin) == name));
     let named = view.peers.values().flat_map(|peer| &peer.report.named);
-    let named = named.filter(|named| named.name == name && named.image.is_own);
+    let named = named.filter(|named| is_shared && named.name == name && named.image.is_own);
     let pinned = pins.max_by_key(|pin| pin.made_ms).map(|pin| &pin.image);
     pinned.or_else(|| named.max_by_key(|named| named.image.since_ms).map(|named| &named.image))
 }

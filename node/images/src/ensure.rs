@@ -146,7 +146,7 @@ impl Images {
             // The caller would take the name for a shared image's.
             Err(error) => return Some(Err(error)),
         };
-        // An engine also takes the start of an id for a name.
+        // An engine also takes an id, or its start, for a name.
         let is_foreign =
             |(here, namespace): (&Listed, &str)| is_shared && lock(&self.kept).is_of_others(here, namespace);
         if here.as_ref().zip(namespace).is_some_and(is_foreign) {

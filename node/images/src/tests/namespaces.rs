@@ -65,6 +65,8 @@ async fn a_push_or_a_removal_reaches_the_next_rollout_and_no_running_set() {
     assert_eq!(node.get(&pod("anna", "web:1", "third")).await, Ok(shared.id()));
     let left_over = node.get(&pod("anna", "skein.internal/anna/web:1", "fourth")).await;
     assert!(matches!(left_over, Err(Error::Missing(_))), "the engine still has it: {left_over:?}");
+    let to_restore = BTreeSet::from(["skein.internal/anna/web:1".to_owned()]);
+    assert_eq!(node.images.own(to_restore).await, Ok(BTreeMap::new()), "so a restore brings the tag back");
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ fn visited(facts: &Facts, machine: &str, checkup: &Checkup) -> Option<Trouble> {
         id: format!("visited {machine}"),
         level: Level::Warning,
         title: format!("Visitors from the internet reach private names at {machine}."),
-        detail: format!("It has served them {}.", list(&titles)),
+        detail: format!("The Ingresses that they have reached: {}.", list(&titles)),
         advice: "Annotate the Ingresses and Services that are meant for them with skein.dev/public=true, then guard the machine. If they are your own network's, the label's value open keeps all as it is.".to_owned(),
         command: format!("kubectl label node {machine} skein.dev/internet=guarded"),
         ..Trouble::default()
