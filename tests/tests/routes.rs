@@ -202,7 +202,7 @@ fn plant(cluster: &Cluster) -> Outcome<(String, String)> {
     Ok((phone, operation))
 }
 
-/// Has the student ask for the port and the host that the other has, and waits until the administrator is told of both namespaces.
+/// Has the student ask for the port that the other has, and waits until the administrator is told of both namespaces.
 /// Returns what the student was told and must not know.
 fn deploy(cluster: &Cluster) -> Outcome<Vec<String>> {
     let kubeconfig = format!("--kubeconfig={}", cluster.lab().host(1).directory.join("ann.kubeconfig").display());
