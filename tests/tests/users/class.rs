@@ -50,7 +50,7 @@ fn five(terminal: &Terminal<'_>) -> Outcome<()> {
 
 fn apart(terminal: &Terminal<'_>) -> Outcome<()> {
     for (user, next) in FIVE.into_iter().zip(FIVE.into_iter().cycle().skip(1)) {
-        let fetch = |host: &str| compose(user, &format!("exec -T web wget -qO- -T 10 {host}:8080"));
+        let fetch = |host: &str| compose(user, &format!("exec -T web wget -qO- {host}:8080"));
         terminal.soon_prints(&fetch("db"), &format!("I am {user}"))?;
         let pod = format!("kubectl -n {next} get pods -l compose.skein.dev/workload=db -o jsonpath='{{..podIP}}'");
         terminal.refuses(&fetch(&format!("$({pod})")), "can't connect")?;
@@ -64,12 +64,12 @@ fn visitors(terminal: &Terminal<'_>) -> Outcome<()> {
     for ask in ["$H1:30808", "$H2:30808", "-H 'Host: plain.test' $H1", "-H 'Host: plain.test' $H2"] {
         terminal.soon_prints(&format!("get {ask}"), "plain")?;
     }
-    terminal.soon_prints("as s6 kubectl exec client -- wget -qO- -T 10 plain:8080", "plain")?;
-    terminal.refuses(&compose("s1", "exec -T web wget -qO- -T 10 plain.s6:8080"), "can't connect")?;
+    terminal.soon_prints("as s6 kubectl exec client -- wget -qO- plain:8080", "plain")?;
+    terminal.refuses(&compose("s1", "exec -T web wget -qO- plain.s6:8080"), "can't connect")?;
     // Whoever deletes their policies opens their own pods, and gets into nobody's.
     terminal.run("as s6 kubectl delete networkpolicies --all")?;
-    terminal.soon_prints(&compose("s1", "exec -T web wget -qO- -T 10 plain.s6:8080"), "plain")?;
-    terminal.refuses("as s6 kubectl exec client -- wget -qO- -T 10 db.s1:8080", "can't connect")
+    terminal.soon_prints(&compose("s1", "exec -T web wget -qO- plain.s6:8080"), "plain")?;
+    terminal.refuses("as s6 kubectl exec client -- wget -qO- db.s1:8080", "can't connect")
 }
 
 fn guards(terminal: &Terminal<'_>) -> Outcome<()> {
