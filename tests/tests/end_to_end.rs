@@ -27,6 +27,7 @@ mod five_hosts;
 mod hybrid;
 mod images;
 mod ingress;
+mod install;
 mod introduction;
 mod invite;
 mod judged;

@@ -106,8 +106,7 @@ fn pod_is_as_on_docker(cluster: &Cluster) -> Outcome<()> {
     plain["spec"]["dnsPolicy"] = json!("Default");
     plain["spec"]["dnsConfig"] = json!({"searches": ["example.test"]});
     kubectl(cluster, "apply -f -", &format!("{first}{plain}"))?;
-    let script =
-        "hostname; cat /www/index.html; timeout 9 wget -qO- http://web:8080; ping -c 1 first | grep -c '1 packets received'";
+    let script = "hostname; cat /www/index.html; timeout 9 wget -qO- http://web:8080; ping -c 1 first | grep -c '1 packets received'";
     shows("the first pod", "first\nok\nok\n1\n", || in_pod(cluster, "first", script))?;
     let script =
         "grep -c plain /etc/hosts; grep -c example.test /etc/resolv.conf; grep -c 169.254 /etc/resolv.conf; true";
