@@ -255,7 +255,10 @@ impl Engine {
     /// # Errors
     /// When the engine fails.
     pub fn remove_containers(&self, label: &str) -> Outcome<()> {
-        for container in self.all_containers(label)? {
+        let mut containers = self.all_containers(label)?;
+        // Podman keeps a sandbox while another container has its namespaces.
+        containers.sort_by_key(Container::is_sandbox);
+        for container in containers {
             let answer = self.call("DELETE", &format!("/containers/{}?force=1&v=1", container.id), None)?;
             // A container already being removed counts as gone.
             ensure(answer.status < 300 || [404, 409].contains(&answer.status), || {

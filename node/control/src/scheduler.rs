@@ -289,11 +289,32 @@ impl<'a> Room<'a> {
     }
 
     /// The same for a pod that needs the data of one of these nodes, if there are any.
-    pub(crate) fn explain_with_data(&self, needs: &PodNeeds, index: u32, data_nodes: &BTreeSet<NodeId>) -> String {
+    fn explain_with_data(&self, needs: &PodNeeds, index: u32, data_nodes: &BTreeSet<NodeId>) -> String {
+        self.explain_with(needs, index, data_nodes, |_| Refusal::NoData)
+    }
+
+    /// The same for a pod whose volumes can be used on each of these nodes.
+    pub(crate) fn explain_among(&self, needs: &PodNeeds, index: u32, nodes: &BTreeSet<NodeId>) -> String {
+        let hosts = &self.view.policies.copy_hosts;
+        let could_be_why = |node: &NodeView| nodes.is_subset(hosts) && !hosts.contains(&node.id) && !node.lost;
+        self.explain_with(needs, index, nodes, |node| {
+            if could_be_why(node) { Refusal::KeepsNoCopies } else { Refusal::NoData }
+        })
+    }
+
+    /// `elsewhere` is the reason of a node that is none of `data_nodes`.
+    fn explain_with(
+        &self,
+        needs: &PodNeeds,
+        index: u32,
+        data_nodes: &BTreeSet<NodeId>,
+        elsewhere: impl Fn(&NodeView) -> Refusal<'static>,
+    ) -> String {
         let lacks_data = |room: &NodeRoom<'_>| !data_nodes.is_empty() && !data_nodes.contains(&room.node.id);
         let topology = Topology::of(self, needs, index);
-        let refusal =
-            |i, room| if lacks_data(room) { Some(Refusal::NoData) } else { self.refusal(i, needs, &topology) };
+        let refusal = |i, room: &NodeRoom<'_>| {
+            if lacks_data(room) { Some(elsewhere(room.node)) } else { self.refusal(i, needs, &topology) }
+        };
         message::explain(self.nodes.iter().enumerate().map(|(i, room)| (room, refusal(i, room))), needs)
     }
 

@@ -304,7 +304,7 @@ fn waits(view: &View, needs: &PodNeeds, index: u32, home: &VolumeConstraint) -> 
             return sentences;
         }
         VolumeConstraint::Among(nodes) => {
-            sentences.push(room.explain_with_data(needs, index, nodes));
+            sentences.push(room.explain_among(needs, index, nodes));
             return sentences;
         }
         VolumeConstraint::Nowhere(why) => {

@@ -67,7 +67,7 @@ impl VolumeConstraint {
         match self {
             VolumeConstraint::Anywhere => None,
             VolumeConstraint::On(node) => Some(room.explain_on(*node, needs, index)),
-            VolumeConstraint::Among(nodes) => Some(room.explain_with_data(needs, index, nodes)),
+            VolumeConstraint::Among(nodes) => Some(room.explain_among(needs, index, nodes)),
             VolumeConstraint::Nowhere(why) => Some(why.clone()),
         }
     }

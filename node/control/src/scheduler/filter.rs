@@ -38,6 +38,8 @@ pub enum Refusal<'a> {
     Taint(&'a Taint),
     /// The pod's data is on other nodes.
     NoData,
+    /// The pod may use volumes of other nodes, which can keep replicated ones. This one cannot.
+    KeepsNoCopies,
     /// A port is taken.
     HostPort(u16),
     /// It runs as many pods as it takes.

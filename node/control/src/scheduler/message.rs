@@ -104,6 +104,10 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
         }
         Refusal::Taint(taint) => format!("the pod does not tolerate its taint {taint}"),
         Refusal::NoData => "the pod's data is on another node".to_owned(),
+        Refusal::KeepsNoCopies => {
+            "it has none of the pod's volumes, and replicated ones need root, /dev/fuse, loop devices and e2fsprogs"
+                .to_owned()
+        }
         Refusal::PodAffinity(key) if room.node.labels.contains_key(*key) => {
             format!("{} has no pod that this one must be beside", domain(key))
         }
@@ -150,7 +154,7 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::NodeSelector | Refusal::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
         Refusal::Architecture(_) => "node(s) had an architecture that the image lacks".to_owned(),
         Refusal::Taint(taint) => format!("node(s) had untolerated taint {taint}"),
-        Refusal::NoData => "node(s) had volume node affinity conflict".to_owned(),
+        Refusal::NoData | Refusal::KeepsNoCopies => "node(s) had volume node affinity conflict".to_owned(),
         Refusal::SpreadLabel(_) => {
             "node(s) didn't match pod topology spread constraints (missing required label)".to_owned()
         }

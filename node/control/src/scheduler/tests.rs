@@ -433,6 +433,18 @@ fn a_node_without_the_pod_network_gets_only_pods_that_do_not_miss_it_or_fit_nowh
 }
 
 #[test]
+fn a_node_that_can_keep_no_copies_says_what_it_needs() {
+    let mut view = view([node(1), node(2), node(3)]);
+    view.policies.copy_hosts = Arc::new([node(1).id, node(2).id].into());
+    let explanation = Room::new(&view, Vec::new()).explain_among(&pod(json!({})), 0, &[node(1).id].into());
+    for phrase in
+        ["n2: the pod's data is on another node", "n3: it has none of the pod's volumes, and replicated ones need"]
+    {
+        assert!(explanation.contains(phrase), "{explanation}");
+    }
+}
+
+#[test]
 fn ephemeral_storage_counts_on_nodes_that_report_it() {
     let needs = pod(json!({"containers": [{"name": "a", "resources": {"limits": {"ephemeral-storage": "2Gi"}}}]}));
     let [mut taken, free] = [1, 2].map(|n| NodeView { storage_bytes: Some(3 << 30), ..node(n) });

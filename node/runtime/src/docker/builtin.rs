@@ -6,7 +6,8 @@
 use std::io;
 
 use bollard::query_parameters::{
-    DownloadFromContainerOptions, KillContainerOptions, TopOptions, UploadToContainerOptions,
+    ContainerArchiveInfoOptions, DownloadFromContainerOptions, KillContainerOptions, TopOptions,
+    UploadToContainerOptions,
 };
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -22,6 +23,9 @@ use super::messages;
 const BUFFER_BYTES: usize = 64 << 10;
 /// How long the engine may take to unpack an archive.
 const UNPACK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+
+/// The bit of a folder in the modes of Go.
+const IS_FOLDER: u32 = 1 << 31;
 
 type Printed = BoxStream<'static, Result<Bytes, bollard::errors::Error>>;
 
@@ -72,7 +76,19 @@ fn unpack(docker: Api, id: String, folder: &str) -> Attached {
         ..UploadToContainerOptions::default()
     };
     let docker = docker.with_timeout(UNPACK_TIMEOUT);
-    let upload = async move { docker.upload_to_container(&id, Some(options), bollard::body_try_stream(pieces)).await };
+    let upload = async move {
+        // Podman would make a folder that is missing, where `tar` and Docker fail.
+        if docker.podman.is_some() {
+            let path = options.path.clone();
+            let found = docker.get_container_archive_info(&id, Some(ContainerArchiveInfoOptions { path })).await;
+            match found {
+                Ok(found) if found.file_mode & IS_FOLDER != 0 => {}
+                Err(error) if !messages::is_missing(&error) => return Err(error),
+                _ => return Err(io::Error::other(format!("there is no folder {}", options.path)).into()),
+            }
+        }
+        docker.upload_to_container(&id, Some(options), bollard::body_try_stream(pieces)).await
+    };
     attached(Some(Box::pin(input)), upload.map_ok(|()| Bytes::new()).into_stream())
 }
 

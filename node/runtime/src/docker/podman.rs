@@ -13,17 +13,18 @@
 use std::collections::HashMap;
 
 use bollard::errors::Error;
-use bollard::models::{ContainerCreateBody, ContainerInspectResponse, HostConfig, Mount};
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse, HostConfig, Mount, ResourcesUlimits};
 use bollard::query_parameters::{
     KillContainerOptions, ListContainersOptions, RemoveContainerOptions, RenameContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, ClientVersion};
 use hyper::HeaderMap;
+use nix::sys::resource::{Resource, getrlimit};
 use serde_json::Value;
 
 use super::api::Api;
 use super::container::LABEL_IMAGE;
-use super::messages;
+use super::{messages, trial};
 
 const LABEL_STDIN_ONCE: &str = "skein.dev/stdin-once";
 /// How the name of a retired container begins.
@@ -74,6 +75,9 @@ impl Podman {
         if is_root && host.privileged != Some(true) {
             add_capabilities(host);
         }
+        if let Some(limits) = host.ulimits.as_mut().filter(|_| !trial::may_exceed_limits()) {
+            add_own_limits(limits);
+        }
         if matches!(host.network_mode.as_deref(), None | Some("none")) {
             for (name, value) in DOCKERS_SYSCTLS {
                 host.sysctls.get_or_insert_default().entry(name.to_owned()).or_insert_with(|| value.to_owned());
@@ -109,6 +113,18 @@ fn add_capabilities(host: &mut HostConfig) {
     let is_named = |name: &str| named.iter().any(|known| known == name || known == "ALL");
     for name in DOCKERS_CAPABILITIES.into_iter().filter(|name| !is_named(name)) {
         host.cap_add.get_or_insert_default().push(name.to_owned());
+    }
+}
+
+/// Beside any limit Podman sets these two to a million, and the start fails on a machine that may not raise its own.
+fn add_own_limits(limits: &mut Vec<ResourcesUlimits>) {
+    for (name, resource) in [("nofile", Resource::RLIMIT_NOFILE), ("nproc", Resource::RLIMIT_NPROC)] {
+        if limits.iter().all(|limit| limit.name.as_deref() != Some(name))
+            && let Ok((_, own)) = getrlimit(resource)
+        {
+            let own = Some(i64::try_from(own).unwrap_or(-1));
+            limits.push(ResourcesUlimits { name: Some(name.to_owned()), soft: own, hard: own });
+        }
     }
 }
 

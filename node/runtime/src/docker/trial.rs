@@ -121,7 +121,7 @@ impl DockerEngine {
         let is_confined = self.is_rootless.load(Ordering::Relaxed) || self.is_remote.load(Ordering::Relaxed);
         let own = std::fs::read_to_string("/proc/self/oom_score_adj").ok().and_then(|text| text.trim().parse().ok());
         let is_raised = wanted >= own.unwrap_or(0).max(0);
-        (is_raised || (!is_confined && may_lower_oom_scores())).then_some(wanted)
+        (is_raised || (!is_confined && may_exceed_limits())).then_some(wanted)
     }
 }
 
@@ -150,8 +150,8 @@ pub(super) async fn start_pause(docker: &Api, name: &str, importing: &tokio::syn
     docker.start_container(&id, None::<StartContainerOptions>).await.map_err(|error| messages::of(&error))
 }
 
-/// Whether root on this machine may. In an unprivileged container it has the capability only for its own namespace.
-fn may_lower_oom_scores() -> bool {
+/// Whether root on this machine may lower OOM scores and raise limits. In an unprivileged container it has the capability only for its own namespace.
+pub(super) fn may_exceed_limits() -> bool {
     let read = |path: &str| std::fs::read_to_string(path).ok();
     let mask = |status: String| {
         u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix("CapBnd:"))?.trim(), 16).ok()
