@@ -23,7 +23,7 @@ has() {
 }
 
 find_architecture() {
-  [ "$(uname -s)" = Linux ] || fail "skein runs on Linux, and this is $(uname -s)."
+  [ "$(uname -s)" = Linux ] || fail "a node runs on Linux, and this is $(uname -s); the release has the client for macOS and Windows as an archive."
   architecture="$(uname -m)"
   # A Raspberry Pi may have a 64-bit kernel under a 32-bit system.
   case "$architecture-$(getconf LONG_BIT 2>/dev/null || true)" in

@@ -71,7 +71,7 @@ fn sample() -> Option<Plan> {
     let endpoints =
         [2, 3].map(|last| Backend { address: Ipv4Addr::new(10, 160, 0, last), port: 80, here: true }).into();
     let service = Service {
-            is_address_confined: false,
+        is_address_confined: false,
         name: Name::new("default/trial").ok()?,
         address: Some(Ipv4Addr::new(10, 191, 0, 2)),
         fixed_address: None,
