@@ -6,7 +6,6 @@ import random
 import re
 
 from _parts import inside, pod_spec, thing, workload
-
 from client import Client, Json
 
 PREFIX = "pod-security.kubernetes.io/"
@@ -80,7 +79,8 @@ def _verdict(k: Client, method: str, path: str, body: Json) -> Json:
     with k.server.open(method, path, json.dumps(body).encode(), {"Content-Type": content}) as response:
         message = json.loads(response.read()).get("message", "")
     warnings = [json.loads(text) for text in re.findall(r'299 - ("(?:[^"\\]|\\.)*")', response.getheader("Warning", ""))]
-    return {"code": response.status, "message": message, "warnings": [one for one in warnings if "PodSecurity" in one or "host name" in one]}
+    warnings = [one for one in warnings if "PodSecurity" in one or "host name" in one]
+    return {"code": response.status, "message": message, "warnings": warnings}
 
 
 def _judge(k: Client, count: int, seed: str, may_pass_all: bool = False) -> None:
