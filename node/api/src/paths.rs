@@ -30,6 +30,9 @@ pub const ROUTES: &[&str] = &[
 
 /// Whether a path is below `/api` or `/apis`, or one of [`ROUTES`].
 pub(crate) fn is_routed(path: &str) -> bool {
+    // A path that cannot be decoded is refused for that by its route.
+    let decoded = parts(path).map(|parts| format!("/{}", parts.join("/")));
+    let path = decoded.as_deref().unwrap_or(path);
     let is_below = |base: &str| path.strip_prefix(base).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     let is_exactly = |route: &str| route.trim_end_matches('/') == path.trim_end_matches('/');
     let is_it = |route: &&str| route.strip_suffix("/*").map_or_else(|| is_exactly(route), is_below);
