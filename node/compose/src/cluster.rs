@@ -194,6 +194,8 @@ pub struct Cluster {
     pub namespace: String,
     /// The objects of that namespace, and those of [`Cluster::AROUND`].
     objects: Vec<Value>,
+    /// The namespace's ResourceQuotas, if they were read.
+    pub quotas: Vec<Value>,
 }
 
 impl Cluster {
@@ -209,7 +211,7 @@ impl Cluster {
     /// A cluster that has nothing yet.
     #[must_use]
     pub fn new(project: &str) -> Self {
-        Cluster { namespace: names::namespace(project), objects: Vec::new() }
+        Cluster { namespace: names::namespace(project), objects: Vec::new(), quotas: Vec::new() }
     }
 
     /// The kinds and paths of the namespace's lists.

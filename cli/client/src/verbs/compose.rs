@@ -170,6 +170,10 @@ async fn read(client: &Client, project: &str) -> Result<Cluster, Failure> {
             answer => cluster.set(kind, &answer?),
         }
     }
+    match client.get(&format!("/api/v1/namespaces/{}/resourcequotas", cluster.namespace)).await {
+        Err(ClientError::Refused { code: 403 | 404, .. }) => {}
+        answer => cluster.quotas = skein_values::json::elements(&answer?["items"]).cloned().collect(),
+    }
     Ok(cluster)
 }
 

@@ -8,6 +8,9 @@ use crate::cluster::{Cluster, is, name_of};
 use crate::json::Json as _;
 use crate::names::HOSTNAME;
 
+/// Sums of thousandths are not exact.
+const ROUNDING: f64 = 1e-9;
+
 /// Why a pod can never start: it must run on one machine, and has a volume on another.
 pub(super) fn stranded(cluster: &Cluster, spec: &Value) -> Option<String> {
     let needed = spec["nodeSelector"][HOSTNAME].as_str()?;
@@ -22,6 +25,9 @@ pub(super) fn stranded(cluster: &Cluster, spec: &Value) -> Option<String> {
 /// Why no machine would take a new pod of a workload now.
 pub(super) fn obstacle(cluster: &Cluster, workload: &Value) -> Option<String> {
     let spec = &workload["spec"]["template"]["spec"];
+    if let Some(why) = over_quota(cluster, workload) {
+        return Some(why);
+    }
     let of_data = claims_of(workload).find_map(|claim| cluster.machine_of(claim));
     let only = spec["nodeSelector"][HOSTNAME].as_str().or(of_data);
     let mut reasons = Vec::new();
@@ -29,6 +35,35 @@ pub(super) fn obstacle(cluster: &Cluster, workload: &Value) -> Option<String> {
         reasons.push(format!("{} {}", name_of(node), refusal(node, spec)?));
     }
     (workload["kind"] != "DaemonSet" && !reasons.is_empty()).then(|| reasons.join(", "))
+}
+
+/// Which limit of a quota a workload would pass, once its present pods have given their share back.
+fn over_quota(cluster: &Cluster, workload: &Value) -> Option<String> {
+    let present = cluster.pods(name_of(workload));
+    let replicas = workload["spec"]["replicas"].as_f64().unwrap_or(1.0);
+    for quota in cluster
+        .quotas
+        .iter()
+        .filter(|quota| quota["spec"]["scopes"][0].is_null() && quota["spec"]["scopeSelector"].is_null())
+    {
+        for (name, hard) in quota["spec"]["hard"].entries() {
+            let (field, resource) = name.split_once('.').unwrap_or(("requests", name));
+            let share = |spec: &Value| -> f64 {
+                spec["containers"].items().iter().filter_map(|one| amount(&one["resources"][field][resource])).sum()
+            };
+            let freed: f64 = present.iter().map(|pod| share(&pod["spec"])).sum();
+            let wanted = replicas * share(&workload["spec"]["template"]["spec"]);
+            let used = &quota["status"]["used"][name];
+            let is_over = |(used, hard): (f64, f64)| (used - freed).max(0.0) + wanted > hard * (1.0 + ROUNDING);
+            if wanted > freed * (1.0 + ROUNDING) && amount(used).zip(amount(hard)).is_some_and(is_over) {
+                let (quota, hard, used) = (name_of(quota), hard.text(), used.text());
+                return Some(format!(
+                    "the quota {quota} allows {name}={hard}, and {used} is in use; ask for less, or lower others first"
+                ));
+            }
+        }
+    }
+    None
 }
 
 fn refusal(node: &Value, spec: &Value) -> Option<String> {
@@ -60,4 +95,27 @@ fn refusal(node: &Value, spec: &Value) -> Option<String> {
 fn amount(quantity: &Value) -> Option<f64> {
     let units = [("m", 0.001), ("Ki", 1024.0), ("Mi", 1024.0 * 1024.0), ("Gi", 1024.0 * 1024.0 * 1024.0), ("", 1.0)];
     units.iter().find_map(|(unit, factor)| Some(quantity.text().strip_suffix(unit)?.parse::<f64>().ok()? * factor))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::names::{PROJECT, WORKLOAD};
+
+    #[test]
+    fn a_replacement_must_fit_the_quota_once_the_present_pod_is_gone() {
+        let spec = |memory: &str| json!({"containers": [{"resources": {"limits": {"memory": memory}}}]});
+        let mut cluster = Cluster::new("ann");
+        let metadata = json!({"name": "web-1", "namespace": "ann", "labels": {PROJECT: "ann", WORKLOAD: "web"}});
+        cluster.set("Pod", &json!({"items": [{"metadata": metadata, "spec": spec("1Gi")}]}));
+        let [hard, used] = ["4Gi", "3Gi"].map(|memory| json!({"limits.memory": memory, "pods": "20"}));
+        cluster.quotas = vec![json!({"metadata": {"name": "room"}, "spec": {"hard": hard}, "status": {"used": used}})];
+        let with = |memory| {
+            obstacle(&cluster, &json!({"metadata": {"name": "web"}, "spec": {"template": {"spec": spec(memory)}}}))
+        };
+        assert_eq!([with("1Gi"), with("2Gi")], [None, None]);
+        assert!(with("2049Mi").is_some_and(|why| why.starts_with("the quota room allows limits.memory=4Gi")));
+    }
 }

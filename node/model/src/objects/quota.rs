@@ -35,8 +35,11 @@ pub struct PodTraits {
 impl PodTraits {
     pub(super) fn of(spec: &Value) -> Self {
         let specifies = MANDATORY.map(|(field, name)| {
-            // A limit stands in for a request.
-            let has = |resources: &Value| !(resources[field][name].is_null() && resources["limits"][name].is_null());
+            // A limit stands in for a request. To an engine a limit of zero is none, so it would leave the quota behind.
+            let has = |resources: &Value| match field {
+                "limits" => Quantity::deserialize(&resources[field][name]).is_ok_and(|limit| limit.millis() > 0),
+                _ => !(resources[field][name].is_null() && resources["limits"][name].is_null()),
+            };
             elements(&spec["containers"]).chain(elements(&spec["initContainers"])).all(|one| has(&one["resources"]))
         });
         let kinds =
@@ -317,6 +320,8 @@ mod tests {
         quota.count(&charge, -1);
         assert_eq!(quota.refusal(&charge), None);
         assert_eq!(quota.refusal(&pod(&json!({}))).as_deref(), Some("failed quota: q: must specify cpu,limits.memory"));
+        let unlimited = pod(&json!({"limits": {"cpu": "0", "memory": "0"}}));
+        assert_eq!(quota.refusal(&unlimited).as_deref(), Some("failed quota: q: must specify limits.memory"));
     }
 
     #[test]

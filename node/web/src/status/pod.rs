@@ -85,12 +85,14 @@ impl Health {
             };
         }
         if scheduled["reason"] == "Unschedulable" {
-            return Health::bad(
-                "fits no machine",
-                &misfits(text(&scheduled["message"])),
-                "Change what it asks for, or add a machine.",
-                WHY,
-            );
+            let message = text(&scheduled["message"]);
+            let is_quota = ["exceeded quota: ", "failed quota: "].iter().any(|words| message.contains(words));
+            let advice = if is_quota {
+                "Change what it asks for, or have the quota raised."
+            } else {
+                "Change what it asks for, or add a machine."
+            };
+            return Health::bad("fits no machine", &misfits(message), advice, WHY);
         }
         if let Some(detail) = pull_of(pod, facts) {
             return Health { detail, ..Health::plain(State::Busy, PULLS) };
