@@ -43,8 +43,15 @@ pub(super) fn open(docker: Api, id: String, command: &[String]) -> Result<Attach
         }
         ["ps"] => attached(None, processes(docker, id).into_stream()),
         ["tar", "-cf", "-", "-C", folder, name] => {
-            let options = Some(DownloadFromContainerOptions { path: format!("{folder}/{name}") });
-            attached(None, docker.download_from_container(&id, options))
+            let path = format!("{folder}/{name}");
+            let archive =
+                docker.download_from_container(&id, Some(DownloadFromContainerOptions { path: path.clone() }));
+            // Podman does not say what it misses.
+            let named = move |error| match messages::is_missing(&error) && docker.podman.is_some() {
+                true => io::Error::other(format!("{}: {}", path.replace("//", "/"), messages::of(&error))).into(),
+                false => error,
+            };
+            attached(None, archive.map_err(named))
         }
         ["tar", "-xf", "-", "-C", folder] => unpack(docker, id, folder),
         _ => {

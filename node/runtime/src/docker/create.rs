@@ -67,11 +67,7 @@ impl DockerEngine {
             Err(error) if messages::is_conflict(&error) => {
                 self.created(docker, &name, spec).await?.ok_or_else(|| StartError::create(messages::of(&error)))
             }
-            Err(error) if messages::is_missing(&error) => Err(StartError::create(format!(
-                "image \"{}\" is not on this node: {}",
-                spec.image,
-                messages::of(&error)
-            ))),
+            Err(error) if messages::is_missing(&error) => Err(StartError::create(absent(spec, &messages::of(&error)))),
             Err(error) => Err(StartError::create(messages::of(&error))),
         }
     }
@@ -94,7 +90,7 @@ impl DockerEngine {
         }
         let user = match &body.user {
             Some(user) => user.clone(),
-            None => image::user(docker, source).await.map_err(StartError::create)?,
+            None => image::user(docker, source).await.map_err(|why| StartError::create(absent(spec, &why)))?,
         };
         let is_root = matches!(user.split(':').next(), Some("" | "0" | "root"));
         podman.adapt(body, &spec.image, is_root).map_err(StartError::configure)
@@ -147,4 +143,8 @@ impl DockerEngine {
             Some(_) => Err(StartError::create(format!("a container \"{name}\" exists and is not this node's"))),
         }
     }
+}
+
+fn absent(spec: &ContainerSpec, why: &str) -> String {
+    format!("image \"{}\" is not on this node: {why}", spec.image)
 }

@@ -118,11 +118,13 @@ fn add_capabilities(host: &mut HostConfig) {
 
 /// Beside any limit Podman sets these two to a million, and the start fails on a machine that may not raise its own.
 fn add_own_limits(limits: &mut Vec<ResourcesUlimits>) {
-    for (name, resource) in [("nofile", Resource::RLIMIT_NOFILE), ("nproc", Resource::RLIMIT_NPROC)] {
+    // Podman lowers its own limit of processes to this.
+    let pids = std::fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|text| text.trim().parse().ok());
+    for (name, resource, most) in [("nofile", Resource::RLIMIT_NOFILE, None), ("nproc", Resource::RLIMIT_NPROC, pids)] {
         if limits.iter().all(|limit| limit.name.as_deref() != Some(name))
             && let Ok((_, own)) = getrlimit(resource)
         {
-            let own = Some(i64::try_from(own).unwrap_or(-1));
+            let own = Some(i64::try_from(own.min(most.unwrap_or(u64::MAX))).unwrap_or(-1));
             limits.push(ResourcesUlimits { name: Some(name.to_owned()), soft: own, hard: own });
         }
     }
