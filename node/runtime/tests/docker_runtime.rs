@@ -115,7 +115,7 @@ async fn a_container_runs_as_its_pod_specifies() {
     let tail = LogOptions { tail_lines: Some(1), timestamps: true, ..LogOptions::default() };
     let tail = read(&runtime, &id("a1"), tail).await;
     // Podman 4.3 does not count a last line that has no line break.
-    assert!(tail.starts_with("20") && tail.ends_with(if is_podman() { "end" } else { "Z end" }), "{tail}");
+    assert!(tail.starts_with("20") && tail.ends_with(if is_podman() { "end\n" } else { "Z end" }), "{tail}");
 
     // A container over its memory limit is reported as OOM-killed.
     let hungry = ContainerSpec { memory_limit_bytes: Some(16 << 20), ..script("a2", "tail /dev/zero") };

@@ -64,9 +64,11 @@ pub(super) fn open(docker: Api, id: String, command: &[String]) -> Result<Attach
 
 /// A line of titles and one for each process, with tabs between the columns.
 async fn processes(docker: Api, id: String) -> Result<Bytes, bollard::errors::Error> {
-    let top = docker.top_processes(&id, None::<TopOptions>).await?;
+    // With the usual flags Podman runs the container's own `ps`, and finds no columns in what that prints.
+    let columns = docker.podman.map(|_| TopOptions { ps_args: "user,pid,ppid,time,args".to_owned() });
+    let top = docker.top_processes(&id, columns).await?;
     let rows = top.titles.into_iter().chain(top.processes.into_iter().flatten());
-    Ok(rows.map(|row| row.join("\t") + "\n").collect::<String>().into())
+    Ok(rows.map(|row| Vec::from_iter(row.iter().map(|cell| cell.trim())).join("\t") + "\n").collect::<String>().into())
 }
 
 fn unpack(docker: Api, id: String, folder: &str) -> Attached {
