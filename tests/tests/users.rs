@@ -204,6 +204,7 @@ fn removal(terminal: &Terminal<'_>) -> Outcome<()> {
          skein user add ann --code --renew | awk '$1 == \"ann\" { print $3 }' >ann.code
          skein user rm ann tom >removed",
     )?;
+    terminal.refuses("skein undo --yes", "a revocation is final")?;
     terminal.refuses("as ann kubectl get configmaps", "Unauthorized")?;
     terminal.refuses("as tom kubectl get configmaps", "Unauthorized")?;
     terminal.refuses(&reads_secrets("anns-kept"), "401")?;

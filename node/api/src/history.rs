@@ -28,7 +28,7 @@ mod requests;
 mod undo;
 mod volumes;
 
-pub(crate) use requests::{attribute, end_connection};
+pub(crate) use requests::{SESSION_HEADER, attribute, end_connection};
 pub use requests::{on_behalf_of, sign, with_notes};
 pub use skein_images::Author;
 

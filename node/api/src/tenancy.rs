@@ -3,9 +3,12 @@
 use serde_json::Value;
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SERVICES};
 use skein_kube::status::Status;
+use skein_kube::validate::lan_name_of;
 use skein_model::network::tenancy::{self, Write};
 use skein_model::release::FOURTH_RELEASE;
 use skein_values::image::OWN_TAGS;
+use skein_values::kind::SYSTEM_NAMESPACE;
+use skein_web::phone::LAN_NAME;
 
 use super::backend::Rendered;
 use super::exposure::{is_ours, name_of};
@@ -56,6 +59,12 @@ async fn confine(
     let is_served = |object: &Value| !is_ingress || is_ours(object, &classes);
     let needs_others = is_served(new) && tenancy::may_concern_others(is_ingress, new);
     let all = if needs_others { shell.backend.list(target.resource.kind(), None).await? } else { Vec::new() };
+    let services =
+        if is_ingress && needs_others { shell.backend.list(SERVICES.kind(), None).await? } else { Vec::new() };
+    let lan_names = services
+        .iter()
+        .filter_map(|service| Some((service.value["metadata"]["namespace"].as_str()?, lan_name_of(&service.value)?)));
+    let lan_names: Vec<(&str, &str)> = [(SYSTEM_NAMESPACE, LAN_NAME)].into_iter().chain(lan_names).collect();
     let (known, is_early) = (shell.known.now(&*shell.backend).await?, shell.backend.release().await? < FOURTH_RELEASE);
     let name = (target.object.namespace.clone(), target.object.name.clone());
     let named = all.iter().map(|other| (name_of(&other.value), &*other.value));
@@ -74,6 +83,7 @@ async fn confine(
         user: &user.name,
         may_write_in: &|namespace| verb.into_iter().any(|verb| may(verb, namespace)),
         others: &others,
+        lan_names: &lan_names,
         is_early,
         now_ms: now_ms(),
     };

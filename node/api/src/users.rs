@@ -264,6 +264,10 @@ async fn is_bound(shell: &Shell, wanted: &Value, namespace: &str, taken: Status)
 /// Calls the Kubernetes API as the sender of a request.
 async fn ask(shell: &Arc<Shell>, call: &Call, method: Method, path: &str, body: &Value) -> Result<Answer, Status> {
     let mut another = call.another(method, path, body)?;
+    // A revocation belongs to its command's operation, so that an undo of that names it as final.
+    if let Some(session) = call.headers.get(super::history::SESSION_HEADER) {
+        another.headers.insert(super::history::SESSION_HEADER, session.clone());
+    }
     if call.caller.user.name == WRITER {
         another.headers.insert(OWN_REQUEST_HEADER, HeaderValue::from_static("true"));
     }

@@ -11,6 +11,7 @@
 mod claims;
 mod data;
 mod json;
+mod order;
 mod releases;
 mod uses;
 mod volumes;
@@ -508,11 +509,7 @@ impl<'a> Planner<'a> {
         if has_deletions && self.history.may_lack_part_of(self.operation) {
             self.plan.missing.push("the trash has already dropped a part of what was deleted then".to_owned());
         }
-        self.plan.steps.sort_by_key(|step| match step.action {
-            Action::Create if step.brings_snapshot() => (1, 0),
-            Action::Delete => (2, u8::MAX - step.name.rank() as u8),
-            Action::Create | Action::Change => (0, step.name.rank() as u8),
-        });
+        order::sort(&mut self.plan.steps);
         self.plan
     }
 

@@ -164,7 +164,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn records<const N: usize>(all: [(&str, Record); N]) -> Records {
-        let data: Map<_, _> = all.iter().map(|(id, it)| ((*id).to_owned(), json!(it).to_string().into())).collect();
+        let data: Map<_, _> = all.into_iter().map(|(id, it)| (id.to_owned(), json!(it).to_string().into())).collect();
         Records::of(&json!({"data": data}))
     }
 

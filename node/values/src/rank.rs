@@ -45,3 +45,41 @@ impl Rank {
         }
     }
 }
+
+/// The entries of a quota that could refuse what returns after it, each with the kinds that it counts. A Deployment has a ReplicaSet.
+const COUNTED: [(&str, &[&str]); 9] = [
+    ("count/cronjobs.batch", &["CronJob"]),
+    ("count/daemonsets.apps", &["DaemonSet"]),
+    ("count/deployments.apps", &["Deployment"]),
+    ("count/jobs.batch", &["Job"]),
+    ("count/replicasets.apps", &["Deployment", "ReplicaSet"]),
+    ("count/replicationcontrollers", &["ReplicationController"]),
+    ("count/statefulsets.apps", &["StatefulSet"]),
+    ("replicationcontrollers", &["ReplicationController"]),
+    ("count/limitranges", &["LimitRange"]),
+];
+
+/// An object's place in the order, lowest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Turn(Rank, u8);
+
+impl Turn {
+    /// That of a ResourceQuota that [has room](quota_has_room). It follows the pods, which it would refuse, and precedes the workloads,
+    /// whose pods it must hold back: a quota removes none that is placed.
+    pub const EARLY_QUOTA: Turn = Turn(Rank::Workload, 1);
+
+    /// That of any other object.
+    #[must_use]
+    pub fn of(rank: Rank, kind: &str) -> Turn {
+        Turn(rank, if rank == Rank::Workload && kind != "Pod" { 2 } else { 0 })
+    }
+}
+
+/// Whether a ResourceQuota admits what returns to its namespace after [`Turn::EARLY_QUOTA`]. `hard` gives its entries, and `count` how
+/// many objects of a kind return.
+pub fn quota_has_room<'a>(hard: impl Fn(&str) -> Option<&'a str>, count: impl Fn(&str) -> usize) -> bool {
+    COUNTED.iter().all(|(entry, kinds)| {
+        let needed: usize = kinds.iter().map(|kind| count(kind)).sum();
+        hard(entry).is_none_or(|most| needed == 0 || most.parse().is_ok_and(|most: usize| needed <= most))
+    })
+}

@@ -16,7 +16,7 @@ use crate::shell::{Call, Origin, Shell, now_ms};
 use crate::{admit, routes};
 
 /// The header by which kubectl, skein's commands and the page name a command.
-const SESSION_HEADER: &str = "kubectl-session";
+pub(crate) const SESSION_HEADER: &str = "kubectl-session";
 
 /// What an undo adds to the write of one of its requests.
 #[derive(Debug, Clone)]

@@ -6,6 +6,7 @@ use serde_json::Value;
 use skein_users::credentials::RECORDS_NAME;
 use skein_values::image::{full_name, namespace_of};
 use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
+use skein_values::rank::{Turn, quota_has_room};
 
 use super::claims::{Homes, class_of, pin, pods_using, volume_of};
 use super::{Restore, needs};
@@ -306,8 +307,25 @@ fn selected(restore: &Restore, selection: &Selection, live: &[Object]) -> Result
         needs::add(saved, live, &mut objects);
         add_storage(restore, live, &mut objects);
     }
-    objects.sort_by_key(Object::rank);
+    sort(&mut objects);
     Ok(objects)
+}
+
+/// Puts objects in the order in which they return.
+fn sort(objects: &mut [Object]) {
+    let mut counts: BTreeMap<(String, String), usize> = BTreeMap::new();
+    for object in &*objects {
+        *counts.entry((object.namespace().to_owned(), object.kind().to_owned())).or_default() += 1;
+    }
+    objects.sort_by_cached_key(|object| {
+        let hard = |entry: &str| object.value["spec"]["hard"][entry].as_str();
+        let count = |kind: &str| counts.get(&(object.namespace().to_owned(), kind.to_owned())).copied().unwrap_or(0);
+        if object.kind() == "ResourceQuota" && quota_has_room(hard, count) {
+            Turn::EARLY_QUOTA
+        } else {
+            Turn::of(object.rank(), object.kind())
+        }
+    });
 }
 
 /// These lists are never replaced: an older one would make revoked credentials valid again, or hide newer ones from `skein user ls`.
@@ -377,4 +395,26 @@ pub(super) fn without_owners(object: &Object) -> Value {
     let mut value = object.value.clone();
     remove(&mut value, "/metadata", &["ownerReferences"]);
     value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_returns_between_pods_and_workloads_unless_it_would_refuse_one() {
+        let order = |most: &str| {
+            let object = |kind: &str| {
+                let metadata = serde_json::json!({"name": "a", "namespace": "shop"});
+                let spec = serde_json::json!({"hard": {"count/deployments.apps": most}});
+                let value = serde_json::json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec});
+                Object::of("any", value.clone(), &value).unwrap()
+            };
+            let mut objects = ["LimitRange", "ResourceQuota", "Deployment", "Pod"].map(object);
+            sort(&mut objects);
+            objects.map(|object| object.kind().to_owned())
+        };
+        assert_eq!(order("1"), ["Pod", "ResourceQuota", "Deployment", "LimitRange"]);
+        assert_eq!(order("0"), ["Pod", "Deployment", "LimitRange", "ResourceQuota"]);
+    }
 }

@@ -117,6 +117,25 @@ fn a_volume_whose_key_has_got_another_name_is_neither_used_nor_deleted() {
 }
 
 #[test]
+fn a_claim_that_is_not_the_projects_is_mounted_only_as_an_external_volume() {
+    let text =
+        |data: &str| format!("{{services: {{db: {{image: d, volumes: ['data:/1']}}}}, volumes: {{data: {data}}}}}");
+    let folder = Folder::with(&[("compose.yaml", &text("{}"))]);
+    let mut world = World::default();
+    world.up(&folder);
+    let metadata = &mut world.get("PersistentVolumeClaim", "data")["metadata"];
+    *metadata = json!({"name": "data", "namespace": metadata["namespace"]});
+    assert!(world.plan(&folder).is_ok(), "the project has it mounted");
+
+    world.objects.retain(|object| object["kind"] == "PersistentVolumeClaim");
+    let refused = world.plan(&folder).unwrap_err().join("\n");
+    assert!(refused.contains("has a claim data that is not the project's"), "{refused}");
+    folder.write("compose.yaml", &text("{external: true}"));
+    world.up(&folder);
+    assert!(!deletes_data(&world, &folder));
+}
+
+#[test]
 fn a_service_that_shares_its_pod_takes_no_volume_of_the_other_along() {
     let text = "{services: {db: {image: d, volumes: ['data:/1', /2]}, side: {image: s, network_mode: 'service:db'}}, \
                 volumes: {data: {}}}";

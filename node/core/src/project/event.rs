@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use skein_crdt_state::Kind;
+use skein_crdt_state::{Kind, NameKey};
 use skein_gossip::NodeId;
 
 pub(super) use skein_values::kind::EVENT_KIND;
 
+use skein_model::objects::NAMESPACE_KIND;
 use skein_model::rendered::{Rendered, api_names, time};
 use skein_model::status::{Event, Events};
 
@@ -30,6 +31,7 @@ impl Projection {
         let report = sources.store.report(node, "events");
         let events = report.and_then(|report| postcard::from_bytes::<Events>(&report.body).ok());
         let ring = events.iter().flat_map(|events| &events.ring);
+        let ring = ring.filter(|event| !is_of_earlier_namespace(sources, event));
         let named: BTreeMap<ApiRef, &Event> = ring.map(|event| (name(node, event), event)).collect();
         let (unit, host) = (Unit::Events(*node), self.facts.node_name(node));
         let (mut made, mut kept) = (Vec::new(), Vec::new());
@@ -55,6 +57,13 @@ impl Projection {
         }
         self.put_beside(unit, made, kept, before);
     }
+}
+
+/// Whether an event is about a deleted namespace whose name is in use again, perhaps by somebody else.
+fn is_of_earlier_namespace(sources: &Sources<'_>, event: &Event) -> bool {
+    let live = sources.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), &event.namespace));
+    let successor = live.filter(|key| key.incarnation() > 0).and_then(|key| sources.store.object(&key));
+    successor.is_some_and(|namespace| event.last_ms < namespace.born().millis())
 }
 
 /// Whether a rendered event is up to date in all that its name leaves open.

@@ -389,6 +389,10 @@ impl Facts {
                 // The pods that are left of its earlier incarnations are hidden while it exists.
                 let earlier = self.reported.range(key.name_key().with_incarnation(0)..key.clone());
                 open.extend(earlier.map(|(slot, _)| Unit::Pods(slot.clone())));
+                // So are their events.
+                if key.incarnation() > 0 {
+                    open.extend(self.nodes.keys().copied().map(Unit::Events));
+                }
                 open.insert(Unit::Object(key.clone()));
             }
             SLOT_KIND | POD_KIND => drop(open.insert(Unit::Pods(key.clone()))),

@@ -35,6 +35,23 @@ fn secrets_and_claims_return_before_workloads_and_what_skein_made_does_not() {
 }
 
 #[test]
+fn a_quota_returns_between_pods_and_workloads_unless_it_would_refuse_one() {
+    let order = |most: &str| {
+        let mut machine = Machine::alone();
+        machine.begin("ann");
+        machine.put(WEB, &json!({"spec": {"replicas": 5}}));
+        machine.put("Pod/shop/plain", &json!({"spec": {"size": 1}}));
+        let hard = json!({"pods": "2", "count/deployments.apps": most});
+        machine.put("ResourceQuota/shop/room", &json!({"spec": {"hard": hard}}));
+        let id = machine.begin("bob");
+        machine.delete(&name("Namespace/shop"));
+        machine.plan(&id).steps.iter().map(|step| step.name.name.clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(order("1"), ["shop", "plain", "room", "web"]);
+    assert_eq!(order("0"), ["shop", "plain", "web", "room"]);
+}
+
+#[test]
 fn an_undo_that_is_interrupted_anywhere_can_be_repeated_and_ends_with_the_owners_new_uid() {
     for made in 0..=4 {
         let (mut machine, id) = deleted_shop();

@@ -8,7 +8,7 @@ use super::{OldVolumes, Planner};
 use crate::cluster::{self, CLAIM, Record, annotation, name_of, summary_of};
 use crate::files::{Entry, Files};
 use crate::json::Json as _;
-use crate::names::{ENGINE, EXTERNAL, HOSTNAME, IMPORTING, ONE_OFF, PATH, VOLUME};
+use crate::names::{ENGINE, EXTERNAL, HOSTNAME, IMPORTING, ONE_OFF, PATH, PROJECT, VOLUME};
 use crate::plan::{Step, claims_of};
 use crate::problem::Problem;
 use crate::translate::Translation;
@@ -172,10 +172,17 @@ impl Planner<'_> {
         if old.is_some_and(|old| !old["metadata"]["deletionTimestamp"].is_null()) {
             return self.report.error(problem("is still being deleted; try again when it is gone".to_owned()));
         }
+        let is_mounted = self.cluster.workloads().flat_map(claims_of).any(|mounted| mounted == name);
+        // One that the project mounts already stays its volume.
+        let is_foreign = old.is_some_and(|old| old["metadata"]["labels"][PROJECT].is_null()) && !is_mounted;
+        if is_foreign && annotation(wanted, EXTERNAL).is_none() {
+            return self.report.error(problem(format!(
+                "the namespace has a claim {name} that is not the project's; change the key, or use its data with external: true"
+            )));
+        }
         if let Some(old) = old.filter(|old| annotation(old, IMPORTING).is_none()) {
             return self.keep(old, wanted, &path);
         }
-        let is_mounted = self.cluster.workloads().flat_map(claims_of).any(|mounted| mounted == name);
         if old.is_none() && is_mounted && self.request.old_volumes == OldVolumes::Ask {
             self.report.warn(problem("was deleted, and begins empty; see skein trash for its data".to_owned()));
         }

@@ -38,6 +38,19 @@ fn ring(event: Event) -> Vec<u8> {
 }
 
 #[test]
+fn a_new_namespace_shows_no_events_of_the_deleted_one_with_its_name() {
+    let mut rig = Rig::new(1);
+    rig.report_node(0);
+    let event = |name: &str, last_ms| pod_event(&api("Pod", name), &json!("u"), ("Started", "m", "agent"), last_ms);
+    let ring = vec![event("old", 1), event("new", 4_000_000_000_000)];
+    rig.report(0, "events", &postcard::to_stdvec(&Events { ring }).unwrap());
+    assert_eq!(about(&mut rig, "Pod", "old").len(), 1);
+    rig.delete(0, &namespace());
+    rig.put(&namespace().name_key().with_incarnation(1), &json!({"metadata": {"labels": {"owner": "ben"}}}));
+    assert_eq!(["old", "new"].map(|name| about(&mut rig, "Pod", name).len()), [0, 1]);
+}
+
+#[test]
 fn of_a_ring_only_the_events_that_changed_are_rendered_again() {
     let mut rig = Rig::new(1);
     rig.report_node(0);

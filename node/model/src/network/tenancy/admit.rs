@@ -1,7 +1,7 @@
 //! Judges a write of a Service or an Ingress, and brings its note up to date.
 //!
 //! A user keeps all that an object has. Of what is new, what cannot be confined is refused: `externalIPs`, another namespace's address
-//! on the LAN, and a Service of another namespace as the gate of an Ingress.
+//! on the LAN, a host under which something else is found on the LAN, and a Service of another namespace as the gate of an Ingress.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -35,6 +35,8 @@ pub struct Write<'a> {
     pub may_write_in: &'a dyn Fn(&str) -> bool,
     /// The other objects of its kind that are in force. They are needed only if it [may concern them](may_concern_others).
     pub others: &'a [(NameIn, &'a Value)],
+    /// The names on the LAN that no Ingress gave, without `.local`, each with its namespace: those of Services and of the web page.
+    pub lan_names: &'a [(&'a str, &'a str)],
     /// Whether some node would take a confined address for a shared one.
     pub is_early: bool,
     /// In milliseconds since the Unix epoch.
@@ -49,6 +51,11 @@ pub enum Refusal {
         "another namespace has the host {0}, or a wildcard that overlaps it; choose another host, or ask an administrator to write this Ingress"
     )]
     Host(String),
+    /// A host would answer for another namespace's name on the LAN.
+    #[error(
+        "another namespace has the name {0}.local on the LAN; choose another host, or ask an administrator to write this Ingress"
+    )]
+    LanName(String),
     /// Another namespace has rules without a host.
     #[error("another namespace has the rules without a host; name a host in each rule")]
     NoHost,
@@ -103,6 +110,7 @@ pub fn admit(write: &Write<'_>, new: &mut Value) -> Result<Vec<String>, Refusal>
         write.holdings(&write.name, new).into_iter().partition(|holding| !had.contains(&holding.asset));
     if !is_administrator && write.is_served {
         write.check_unconfinable(served, new)?;
+        write.check_lan_names(&added)?;
     }
     if let Some(confinement) = write.next_note(Confinement::of(new).is_some(), &added, &kept, &others) {
         set_note(new, Some(json!(confinement).to_string()));
@@ -148,6 +156,19 @@ impl Write<'_> {
         let taken: BTreeSet<Ipv4Addr> = foreign.filter_map(|(_, other)| ServiceSpec::of(other).lan_address).collect();
         let added = &lan_addresses(&spec) - &lan_addresses(&old);
         added.intersection(&taken).next().map_or(Ok(()), |address| Err(Refusal::LanAddress(*address)))
+    }
+
+    /// Such a name leads to the nodes, where the Ingress would answer at ports 80 and 443, with a certificate of the cluster.
+    fn check_lan_names(&self, added: &[Holding]) -> Result<(), Refusal> {
+        let is_asked_for = |name: &str| {
+            let hosts = [format!("{name}.local"), "*.local".to_owned()].map(Asset::Host);
+            added.iter().any(|holding| hosts.contains(&holding.asset))
+        };
+        let is_foreign = |namespace: &str| !(self.may_write_in)(namespace) && *namespace != *self.name.0;
+        match self.lan_names.iter().find(|(namespace, name)| is_asked_for(name) && is_foreign(namespace)) {
+            Some((_, name)) => Err(Refusal::LanName((*name).to_owned())),
+            None => Ok(()),
+        }
     }
 
     /// `None`: the note stays as it is.

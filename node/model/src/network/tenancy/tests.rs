@@ -38,6 +38,7 @@ impl Side {
             user,
             may_write_in: &|namespace| user == ADMIN || namespace.starts_with(user),
             others: &others,
+            lan_names: &[("kube-system", "skein"), ("exam", "quiz"), ("anna", "diary")],
             is_early: self.is_early,
             now_ms: self.now_s * 1000,
         };
@@ -268,6 +269,16 @@ fn no_ingress_follows_a_users_external_name_out_of_its_namespace() {
         assert_eq!([is_followed(ADMIN, to), is_followed("anna", to)], [true, false], "{to}");
     }
     assert!(is_followed("anna", "db.anna.svc.cluster.local"));
+}
+
+#[test]
+fn a_users_ingress_takes_no_name_that_another_namespace_has_on_the_lan() {
+    let write = |user: &str, host: &str| Side::default().write(user, "anna", ingress(host, "/"));
+    for (host, name) in [("skein.local", "skein"), ("quiz.local", "quiz"), ("*.local", "skein")] {
+        assert_eq!(write("anna", host), Err(Refusal::LanName(name.to_owned())));
+        assert_eq!(write(ADMIN, host), Ok(Vec::new()));
+    }
+    assert_eq!(["diary.local", "free.local", "quiz.lan"].map(|host| write("anna", host).is_ok()), [true; 3]);
 }
 
 #[test]

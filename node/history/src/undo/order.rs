@@ -1,0 +1,41 @@
+//! The order of an undo's steps.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use skein_crdt_state::path::push_field;
+use skein_values::rank::{Rank, Turn, quota_has_room};
+
+use super::{Action, Step};
+
+/// When a step is made, earliest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Write(Turn),
+    Snapshot,
+    Deletion(Reverse<Rank>),
+}
+
+pub(super) fn sort(steps: &mut [Step]) {
+    let mut counts: BTreeMap<(String, String), usize> = BTreeMap::new();
+    for Step { name, .. } in steps.iter().filter(|step| step.action == Action::Create) {
+        *counts.entry((name.namespace.clone(), name.short_kind().to_owned())).or_default() += 1;
+    }
+    steps.sort_by_cached_key(|step| {
+        let name = &step.name;
+        let hard = |entry: &str| {
+            let mut path = "spec.hard".to_owned();
+            push_field(&mut path, entry);
+            step.wanted.get(path.as_str())?.as_str()
+        };
+        let count = |kind: &str| counts.get(&(name.namespace.clone(), kind.to_owned())).copied().unwrap_or(0);
+        match step.action {
+            Action::Create if step.brings_snapshot() => Stage::Snapshot,
+            Action::Create if name.short_kind() == "ResourceQuota" && quota_has_room(hard, count) => {
+                Stage::Write(Turn::EARLY_QUOTA)
+            }
+            Action::Create | Action::Change => Stage::Write(Turn::of(name.rank(), name.short_kind())),
+            Action::Delete => Stage::Deletion(Reverse(name.rank())),
+        }
+    });
+}
