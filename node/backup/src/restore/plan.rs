@@ -405,7 +405,7 @@ mod tests {
     fn a_quota_returns_between_pods_and_workloads_unless_it_would_refuse_one() {
         let order = |most: &str| {
             let object = |kind: &str| {
-                let metadata = serde_json::json!({"name": "a", "namespace": "shop"});
+                let metadata = serde_json::json!({"name": "a", "namespace": "shop", "uid": kind});
                 let spec = serde_json::json!({"hard": {"count/deployments.apps": most}});
                 let value = serde_json::json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec});
                 Object::of("any", value.clone(), &value).unwrap()

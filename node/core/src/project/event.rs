@@ -62,7 +62,7 @@ impl Projection {
 /// Whether an event is about a deleted namespace whose name is in use again, perhaps by somebody else.
 fn is_of_earlier_namespace(sources: &Sources<'_>, event: &Event) -> bool {
     let live = sources.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), &event.namespace));
-    let successor = live.filter(|key| key.incarnation() > 0).and_then(|key| sources.store.object(&key));
+    let successor = live.filter(|key| key.incarnation() > 1).and_then(|key| sources.store.object(&key));
     successor.is_some_and(|namespace| event.last_ms < namespace.born().millis())
 }
 

@@ -390,7 +390,7 @@ impl Facts {
                 let earlier = self.reported.range(key.name_key().with_incarnation(0)..key.clone());
                 open.extend(earlier.map(|(slot, _)| Unit::Pods(slot.clone())));
                 // So are their events.
-                if key.incarnation() > 0 {
+                if key.incarnation() > 1 {
                     open.extend(self.nodes.keys().copied().map(Unit::Events));
                 }
                 open.insert(Unit::Object(key.clone()));

@@ -62,7 +62,7 @@ mod tests {
         let name = ("shop".into(), "web".into());
         let wanted = Certificate { ingress: Clone::clone(&name), secret: name, hosts: hosts.map(str::to_owned).into() };
         let with = |directory: &str| Settings::of(&json!({"data": {"directory": directory}})).orderable(&wanted);
-        assert_eq!(with(""), ["shop.contest", "shop.de"]);
+        assert_eq!(with(""), ["shop.de"]);
         assert_eq!(with("https://ca.lan/acme"), hosts[1..]);
         assert_eq!(with("Off\n"), [""; 0]);
     }

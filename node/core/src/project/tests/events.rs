@@ -46,7 +46,7 @@ fn a_new_namespace_shows_no_events_of_the_deleted_one_with_its_name() {
     rig.report(0, "events", &postcard::to_stdvec(&Events { ring }).unwrap());
     assert_eq!(about(&mut rig, "Pod", "old").len(), 1);
     rig.delete(0, &namespace());
-    rig.put(&namespace().name_key().with_incarnation(1), &json!({"metadata": {"labels": {"owner": "ben"}}}));
+    rig.put(&namespace().name_key().with_incarnation(2), &json!({"metadata": {"labels": {"owner": "ben"}}}));
     assert_eq!(["old", "new"].map(|name| about(&mut rig, "Pod", name).len()), [0, 1]);
 }
 
