@@ -129,6 +129,7 @@ fn second_run(terminal: &Terminal<'_>) -> Outcome<()> {
     terminal.run("as ann kubectl delete networkpolicy skein-user")?;
     terminal.prints(&format!("skein user add ann bob --memory 1Gi; cmp first ann.kubeconfig; {hard}"), "5 1Gi")?;
     terminal.run("kubectl -n ann get networkpolicy skein-user")?;
+    terminal.prints("skein user add bob --memory 2Gi", "the workloads in bob keep the default limits")?;
     terminal
         .run("skein user add ann --renew; if cmp -s first ann.kubeconfig; then exit 1; fi; as ann kubectl get pods")
         .map(drop)

@@ -408,11 +408,12 @@ mod tests {
                 let metadata = serde_json::json!({"name": "a", "namespace": "shop", "uid": kind});
                 let spec = serde_json::json!({"hard": {"count/deployments.apps": most}});
                 let value = serde_json::json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec});
-                Object::of("any", value.clone(), &value).unwrap()
+                Object::of("any", value.clone(), &value)
             };
-            let mut objects = ["LimitRange", "ResourceQuota", "Deployment", "Pod"].map(object);
+            let mut objects =
+                Vec::from_iter(["LimitRange", "ResourceQuota", "Deployment", "Pod"].into_iter().filter_map(object));
             sort(&mut objects);
-            objects.map(|object| object.kind().to_owned())
+            Vec::from_iter(objects.iter().map(|object| object.kind().to_owned()))
         };
         assert_eq!(order("1"), ["Pod", "ResourceQuota", "Deployment", "LimitRange"]);
         assert_eq!(order("0"), ["Pod", "Deployment", "LimitRange", "ResourceQuota"]);

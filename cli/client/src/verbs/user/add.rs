@@ -17,6 +17,7 @@ use crate::failure::Failure;
 use crate::progress::during;
 use crate::screen::{Screen, print};
 use crate::table::Table;
+use crate::verbs::compose::note;
 
 /// How long a code works, in seconds. It is for a lesson.
 const CODE_TTL_S: u64 = 3600;
@@ -146,7 +147,17 @@ async fn ensure(client: &Client, space: &Space, wanted: &Wanted, limits: &Limits
     match client.get(&wanted.path()).await {
         Err(ClientError::Refused { code: 404, .. }) => client.post(&wanted.collection, &wanted.object).await.map(drop),
         stored => match space.patch(wanted, &stored?, limits) {
-            Some(patch) => client.patch(&wanted.path(), &patch).await,
+            Some(patch) => {
+                client.patch(&wanted.path(), &patch).await?;
+                // A LimitRange's defaults are written into each template, where they outlast its changes.
+                if wanted.object["kind"] == "LimitRange" {
+                    note(format!(
+                        "warning: the workloads in {} keep the default limits that they got, until they are deleted and made anew",
+                        space.namespace
+                    ));
+                }
+                Ok(())
+            }
             None => Ok(()),
         },
     }
