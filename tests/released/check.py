@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""What earlier releases stored and offered must go on working: check.py SKEIN [RELEASE ...]
+"""What earlier releases stored and offered must go on working: check.py [--stored] SKEIN [RELEASE ...]
 
 Checks the program SKEIN against the named release folders here, or against all. Needs root, kubectl, FUSE, loop devices,
-e2fsprogs and libfaketime. README.md says what is checked.
+e2fsprogs and libfaketime. README.md says what is checked. --stored, for a slow machine, checks only stored data, one part at a time.
 """
 
 import subprocess
@@ -30,6 +30,7 @@ PARTS = {
 }
 # Every release has these, so a lost file must fail its part instead of skipping it.
 ALWAYS = {"store", "settings", "names"}
+STORED = {"volumes", "apps", "backup", "store"}
 # Parts mostly wait for elections, but too many daemons at once would disturb the tests that run beside this one.
 PARTS_AT_ONCE = 4
 
@@ -42,14 +43,15 @@ def run_part(skein: Path, release: str, part: str) -> tuple[bool, str]:
     return done.returncode == 0, done.stdout
 
 
-def main(skein: Path, asked: list[str]) -> int | str:
+def main(skein: Path, asked: list[str], only_stored: bool = False) -> int | str:
     known = {path.parent.name for path in HERE.glob("*/kinds.txt")}
     if unknown := set(asked) - known:
         return f"no such release: {' '.join(sorted(unknown))}; there are: {' '.join(sorted(known))}"
     releases = sorted(set(asked or known))
     jobs = [(name, part) for part, (_, file) in PARTS.items() for name in releases if part in ALWAYS or (HERE / name / file).exists()]
+    jobs = [(name, part) for name, part in jobs if part in STORED or not only_stored]
     failed = []
-    with ThreadPoolExecutor(PARTS_AT_ONCE) as pool:
+    with ThreadPoolExecutor(1 if only_stored else PARTS_AT_ONCE) as pool:
         results = {job: pool.submit(run_part, skein, *job) for job in jobs}
         for release, part in sorted(jobs):
             passed, report = results[release, part].result()
@@ -65,6 +67,8 @@ if __name__ == "__main__":
         case ["--part", part, release, skein, work]:
             PARTS[part][0](Bench(Path(skein), Path(work)), HERE / release)
             sys.exit(1 if failures else 0)
+        case ["--stored", skein, *asked]:
+            sys.exit(main(Path(skein).resolve(), asked, only_stored=True))
         case [skein, *asked] if not skein.startswith("-"):
             sys.exit(main(Path(skein).resolve(), asked))
         case _:

@@ -54,6 +54,9 @@ def eventually(what: str, look: Callable[[], T]) -> T:
 class Machine:
     """One machine, whose disk begins as a copy of the image's."""
 
+    EMULATOR = ("qemu-system-x86_64", "-cpu", "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq", "-m", "1536")
+    SERIAL_PORT = "ttyS0"
+
     def __init__(self, number: int, image: Path, folder: Path) -> None:
         self.number, self.image, self.folder = number, image, folder
         self.name, self.address = f"vm{number}", f"10.98.0.{number}"
@@ -64,35 +67,37 @@ class Machine:
     def file(self, extension: str) -> Path:
         return self.folder / f"{self.name}.{extension}"
 
+    def accelerator(self) -> str:
+        return os.environ.get("SKEIN_QEMU_ACCEL", "tcg")
+
     def switch_on(self, *kernel_words: str) -> None:
-        words = ["root=/dev/vda rw console=ttyS0 mitigations=off systemd.show_status=1", f"systemd.hostname={self.name}", *kernel_words]
+        words = ["root=/dev/vda rw mitigations=off systemd.show_status=1", f"console={self.SERIAL_PORT}", f"systemd.hostname={self.name}"]
         options = {
-            "-accel": os.environ.get("SKEIN_QEMU_ACCEL", "tcg"),
-            "-cpu": "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq",
-            "-m": "1536",
+            "-accel": self.accelerator(),
             "-display": "none",
             "-serial": f"file:{self.console}",
             "-monitor": f"unix:{self.file('monitor')},server,nowait",
             "-kernel": str(self.image / "kernel"),
             "-initrd": str(self.image / "initrd"),
-            "-append": " ".join(words),
+            "-append": " ".join([*words, *kernel_words]),
             # A power cut ends qemu, not its host. So the guest loses what it has not written, and nothing that it has flushed.
             "-drive": f"file={self.file('img')},format=raw,if=virtio,cache=unsafe",
             "-netdev": f"tap,id=lan,ifname=tap{self.number},script=no,downscript=no",
-            "-device": f"virtio-net-pci,netdev=lan,mac=52:54:00:00:00:0{self.number}",
+            "-device": f"virtio-net-pci,netdev=lan,mac=52:54:00:00:00:0{self.number},romfile=",
         }
         flags = [word for pair in options.items() for word in pair]
-        self.process = subprocess.Popen([*IN_LAN, "qemu-system-x86_64", "-no-reboot", "-device", "virtio-rng-pci", *flags])
+        self.process = subprocess.Popen([*IN_LAN, *self.EMULATOR, "-no-reboot", "-device", "virtio-rng-pci", *flags])
 
     def await_login(self) -> None:
         eventually(f"the login at {self.name}", lambda: self.sh("true"))
 
-    def sh(self, script: str, stdin: bytes = b"") -> str:
+    def sh(self, script: str, stdin: bytes = b"", limit_s: int = LIMIT_S) -> str:
         """Runs a script as root. All scripts share one connection, since a login is slow."""
         options = ["StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=30", "ServerAliveInterval=30"]
         options += ["ControlMaster=auto", f"ControlPath={self.file('ssh')}", "ControlPersist=600"]
         flags = [f"-o{option}" for option in options]
-        return run(*IN_LAN, "ssh", "-q", "-i", self.image / "key", *flags, f"root@{self.address}", f"set -e; {script}", stdin=stdin)
+        login = ["ssh", "-q", "-i", self.image / "key", *flags, f"root@{self.address}"]
+        return run(*IN_LAN, *login, f"set -e; {script}", stdin=stdin, limit_s=limit_s)
 
     def plug_in(self, disk: Path) -> None:
         """Adds a disk to the running machine, as /dev/vdb."""
@@ -129,10 +134,20 @@ class Machine:
         subprocess.run(["ssh", "-q", f"-oControlPath={self.file('ssh')}", "-O", "exit", self.address], check=False, capture_output=True)
 
 
+class Arm64Machine(Machine):
+    """With the processor of a Raspberry Pi 5, and the memory of its smallest model."""
+
+    EMULATOR = ("qemu-system-aarch64", "-machine", "virt", "-cpu", "cortex-a76", "-m", "1024")
+    SERIAL_PORT = "ttyAMA0"
+
+    def accelerator(self) -> str:
+        return "tcg"
+
+
 @contextmanager
-def lan(image: Path, folder: Path) -> Iterator[tuple[Machine, Machine]]:
-    """Two machines that are switched off."""
-    machines = Machine(1, image, folder), Machine(2, image, folder)
+def lan(image: Path, folder: Path, arm64_image: Path | None) -> Iterator[tuple[Machine, Machine]]:
+    """Two machines that are switched off. The second is ARM64 if an image for that is given."""
+    machines = Machine(1, image, folder), Arm64Machine(2, arm64_image, folder) if arm64_image else Machine(2, image, folder)
     run("ip", "netns", "add", NETNS)
     try:
         commands = ["link add br0 type bridge", "addr add 10.98.0.100/24 dev br0", "link set br0 up", "link set lo up"]
