@@ -188,6 +188,9 @@ pub(crate) struct DaemonFlags {
     /// For how many days this machine keeps deleted objects; 0 keeps neither them nor the data of claims [default: 7]
     #[arg(long, env = "SKEIN_TRASH_DAYS", hide_env_values = true, value_name = "DAYS")]
     pub(crate) trash_days: Option<u32>,
+    /// How large the cluster's objects may become together, before this machine refuses new ones [default: 2Gi]
+    #[arg(long, env = "SKEIN_STATE_LIMIT", hide_env_values = true, value_name = "SIZE", value_parser = units::state_limit)]
+    pub(crate) state_limit: Option<u64>,
     /// How much to log to stderr: error, warn, info, debug, trace [default: info]
     #[arg(long, env = "SKEIN_LOG", hide_env_values = true, value_name = "LEVEL")]
     pub(crate) log: Option<String>,

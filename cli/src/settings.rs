@@ -22,7 +22,7 @@ const API_PORT: u16 = 7443;
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
 /// The keys allowed in the file.
-const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, max-pods, name, site, roams, trash-days, log, seal-key, passphrase-file, devices";
+const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, max-pods, name, site, roams, trash-days, state-limit, log, seal-key, passphrase-file, devices";
 /// The environment variable for the passphrase.
 const PASSPHRASE: &str = "SKEIN_PASSPHRASE";
 /// The variables for the flags of the same names.
@@ -60,6 +60,7 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         site: flags.site.or(file.site),
         roams: flags.roams.or(file.roams),
         trash_days: flags.trash_days.or(file.trash_days),
+        state_limit: flags.state_limit.or(file.state_limit),
         devices: file.devices,
         join: None,
         discard: false,
@@ -162,6 +163,7 @@ struct FileSettings {
     site: Option<String>,
     roams: Option<bool>,
     trash_days: Option<u32>,
+    state_limit: Option<u64>,
     devices: DeviceSettings,
     log: Option<String>,
     seal_key: Option<PathBuf>,
@@ -211,6 +213,7 @@ impl FileSettings {
                 let days = value.as_integer().and_then(|days| u32::try_from(days).ok());
                 self.trash_days = Some(days.ok_or_else(|| expected("a number of days", value))?);
             }
+            "state-limit" => self.state_limit = Some(units::state_limit(text(value, "a size such as \"4Gi\"")?)?),
             "roams" => self.roams = Some(value.as_bool().ok_or_else(|| expected("true or false", value))?),
             "devices" => {
                 let read = value.clone().try_into::<DeviceSettings>();

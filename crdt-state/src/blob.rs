@@ -13,7 +13,8 @@ use sha2::{Digest, Sha256};
 use crate::keyring::EpochId;
 use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::object::{Leaf, ObjectState};
-use crate::{Envelope, ObjectKey};
+use crate::spill::LargeValue;
+use crate::{Envelope, ObjectKey, Text};
 
 /// The largest blob, in bytes: 1 MiB in base64, plus headroom.
 pub const MAX_BLOB_BYTES: usize = 1_500_000;
@@ -75,12 +76,42 @@ impl BlobRef {
 /// A locally stored blob.
 #[derive(Debug, Clone)]
 pub(crate) struct Blob {
-    pub(crate) text: Arc<str>,
+    pub(crate) content: Content,
     pub(crate) salt: [u8; 16],
     /// The epoch it is sealed under.
     pub(crate) epoch: EpochId,
-    /// The signed envelope.
-    pub(crate) envelope: Arc<Envelope>,
+}
+
+/// A blob's text and its signed envelope.
+#[derive(Debug, Clone)]
+pub(crate) enum Content {
+    Memory(Text, Arc<Envelope>),
+    Spilled(Arc<LargeValue>),
+}
+
+impl Blob {
+    /// Reading the result leaves nothing in memory here.
+    pub(crate) fn text(&self) -> Text {
+        match &self.content {
+            Content::Memory(text, _) => text.clone(),
+            Content::Spilled(value) => Text::large(value.clone()),
+        }
+    }
+
+    pub(crate) fn envelope(&self) -> Arc<Envelope> {
+        match &self.content {
+            Content::Memory(_, envelope) => envelope.clone(),
+            Content::Spilled(value) => value.envelope(),
+        }
+    }
+
+    /// The length of its text.
+    pub(crate) fn len(&self) -> usize {
+        match &self.content {
+            Content::Memory(text, _) => text.len(),
+            Content::Spilled(value) => value.len(),
+        }
+    }
 }
 
 /// The locally stored blobs.
@@ -141,15 +172,15 @@ impl BlobTable {
 
     pub(crate) fn keep_early(&mut self, key: ObjectKey, id: BlobId, blob: Blob) {
         let name = (key, id);
-        self.early_bytes += blob.text.len();
+        self.early_bytes += blob.len();
         if let Some(before) = self.early.insert(name.clone(), blob) {
-            self.early_bytes -= before.text.len();
+            self.early_bytes -= before.len();
         } else {
             self.early_order.push_back(name);
         }
         while self.early_order.len() > MAX_EARLY || self.early_bytes > MAX_EARLY_BYTES {
             let Some(oldest) = self.early_order.pop_front() else { break };
-            self.early_bytes -= self.early.remove(&oldest).map_or(0, |blob| blob.text.len());
+            self.early_bytes -= self.early.remove(&oldest).map_or(0, |blob| blob.len());
         }
     }
 
@@ -161,7 +192,7 @@ impl BlobTable {
         let name = (key.clone(), *id);
         let blob = self.early.remove(&name)?;
         self.early_order.retain(|other| *other != name);
-        self.early_bytes -= blob.text.len();
+        self.early_bytes -= blob.len();
         Some(blob)
     }
 
@@ -187,7 +218,7 @@ pub(crate) fn referenced(leaves: &BTreeMap<LeafPath, Leaf>) -> BTreeSet<BlobId> 
 /// Edits with long or secret values replaced by references, and those values with their salts.
 pub(crate) struct Externalized {
     pub(crate) edits: Vec<Edit>,
-    pub(crate) external_values: Vec<([u8; 16], Arc<str>)>,
+    pub(crate) external_values: Vec<([u8; 16], Text)>,
 }
 
 /// Extracts external values from edits; `None` if there are none. Drops edits that repeat the current value, looked up by `held`. `salt`
@@ -195,7 +226,7 @@ pub(crate) struct Externalized {
 pub(crate) fn externalize(
     state: &ObjectState,
     edits: &[Edit],
-    held: impl Fn(&BlobRef) -> Option<Arc<str>>,
+    held: impl Fn(&BlobRef) -> Option<Text>,
     salt: impl Fn(&LeafPath) -> [u8; 16],
 ) -> Option<Externalized> {
     let external = which_are_external(edits);
@@ -293,8 +324,9 @@ mod tests {
         let body = crate::Body::Departure { stamp: crate::Hlc(1) };
         let envelope = Arc::new(Envelope::sign(&keys, &crate::ClusterId([1; 16]), crate::Sequence::default(), &body));
         for n in 0..40u8 {
-            let text: Arc<str> = "t".repeat(1_000_000).into();
-            let blob = Blob { text, salt: [0; 16], epoch: EpochId([1; 16]), envelope: envelope.clone() };
+            let text: Text = "t".repeat(1_000_000).into();
+            let blob =
+                Blob { content: Content::Memory(text, envelope.clone()), salt: [0; 16], epoch: EpochId([1; 16]) };
             table.keep_early(key.clone(), [n; 32], blob);
         }
         assert!(table.early_bytes <= MAX_EARLY_BYTES && table.early.len() == table.early_order.len());

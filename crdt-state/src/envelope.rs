@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skein_gossip::{Keypair, NodeId, Signature};
@@ -14,7 +15,7 @@ use crate::sealed::Sealed;
 use crate::{ClusterId, Hlc, MergeCache, NameKey, ObjectKey, WriteId};
 
 mod merkle;
-mod wire;
+pub(crate) mod wire;
 
 /// The format of an envelope with a signature of its own.
 pub const FORMAT_VERSION: u8 = 1;
@@ -52,7 +53,7 @@ pub struct Sequence {
 pub struct Envelope {
     author: NodeId,
     sequence: Sequence,
-    body: Arc<[u8]>,
+    body: Bytes,
     /// Unset only while a local batch is open.
     proof: OnceLock<Proof>,
 }
@@ -188,7 +189,7 @@ impl Envelope {
 
     pub(crate) fn unsigned(author: NodeId, sequence: Sequence, body: &Body) -> Self {
         // Cannot fail: `Body` has no maps of unknown length.
-        let body = postcard::to_stdvec(body).unwrap_or_default().into();
+        let body = Bytes::copy_from_slice(&postcard::to_stdvec(body).unwrap_or_default());
         Envelope { author, sequence, body, proof: OnceLock::new() }
     }
 
@@ -312,9 +313,21 @@ impl Envelope {
         self.body.len() + 128 + self.proof.get().map_or(0, |proof| size_of_val(&*proof.path))
     }
 
+    /// Its [size](Envelope::size) if it holds an external value, and else 0.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        if self.body.first() == Some(&BLOB_TAG) { self.size() } else { 0 }
+    }
+
     /// The last bytes of the body. A change's body ends with its chunk.
     pub(crate) fn end_of_body(&self, bytes: usize) -> &[u8] {
         &self.body[self.body.len().saturating_sub(bytes)..]
+    }
+
+    /// The same text as a part of the body, if that has it.
+    pub(crate) fn share(&self, text: &str) -> Option<bytestring::ByteString> {
+        let start = memchr::memmem::find(&self.body, text.as_bytes())?;
+        self.body.slice(start..start + text.len()).try_into().ok()
     }
 
     /// The hash of all of it, signature included.

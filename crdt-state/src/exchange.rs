@@ -13,6 +13,8 @@
 //!    each other are blamed on their author (invariant 16).
 //! 7. Envelopes may come before their dependencies, so a message is applied in several passes. Their number is limited, to keep the work
 //!    linear.
+//! 8. One answer has about [`MAX_ANSWER_VALUE_BYTES`] of external values, or a new node would be sent all of them at once. Objects whose
+//!    values do not fit are left to the next exchange, which the receiver of a full answer opens at once.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,10 +28,16 @@ use crate::digest::{BUCKETS, DigestTable, Item};
 use crate::opened::Opened;
 use crate::{Body, Envelope, ObjectKey, Received, Store, WriteId};
 
+mod answer;
+
+use answer::Answer;
+
 /// The most items named in one message; a table with more is walked through in several messages.
 pub const MAX_ITEMS: usize = 2000;
 /// About how many bytes of envelopes one message carries at most.
 pub const MAX_GIVE_BYTES: usize = 256 * 1024;
+/// Once an answer has so many bytes of external values, it gets no further ones.
+pub const MAX_ANSWER_VALUE_BYTES: usize = 4 << 20;
 /// The most heads of one object that are named.
 const MAX_HEADS: usize = 256;
 /// The most passes over one message's envelopes, to keep the work linear. Any still blocked are requested again, in order.
@@ -224,8 +232,9 @@ impl Store {
         }
         // A report or deletion that is newer here than there is in both lists, so it is given as well as asked for.
         let newer = others.iter().filter(|item| !matches!(item, Item::Object(_) | Item::Blob(..)));
-        let give = missing_there.into_iter().chain(newer).flat_map(|item| self.envelopes_of(item)).collect();
-        let mut messages = Store::gives(give, true);
+        let mut answer = Answer::new(self);
+        answer.add_items(missing_there.into_iter().chain(newer));
+        let mut messages = answer.into_messages();
         if !objects.is_empty() || !others.is_empty() {
             messages.push(Exchange::Want { objects, items: others, last: false });
         }
@@ -236,7 +245,9 @@ impl Store {
         self.object(key).map(|object| object.heads().iter().take(MAX_HEADS).copied().collect()).unwrap_or_default()
     }
 
-    fn envelopes_of(&self, item: &Item) -> Vec<Arc<Envelope>> {
+    /// The signed messages that make up an item; of an object, without its external values.
+    #[must_use]
+    pub fn envelopes_of(&self, item: &Item) -> Vec<Arc<Envelope>> {
         match item {
             Item::Object(key) => self.changes_since(key, &[]),
             Item::Blob(key, id) => self.blob_envelope(key, id).into_iter().collect(),
@@ -266,30 +277,25 @@ impl Store {
     }
 
     fn give_states(&mut self, objects: &[ObjectKey]) -> Vec<Exchange> {
-        let mut envelopes = Vec::new();
-        for key in objects.iter().take(MAX_ITEMS).collect::<BTreeSet<_>>() {
-            self.compact_object(key);
-            let mut state = self.news_since(key, &[]);
-            // Also where nothing was dropped here: it is the peer that cannot follow the history.
-            let checkpoint = self.object(key).and_then(|object| object.checkpoint());
-            state.extend(checkpoint.filter(|envelope| !state.contains(envelope)).cloned());
-            envelopes.append(&mut state);
-        }
-        Store::gives(envelopes, true)
+        let keys: BTreeSet<&ObjectKey> = objects.iter().take(MAX_ITEMS).collect();
+        keys.iter().for_each(|key| self.compact_object(key));
+        let mut answer = Answer::new(self);
+        keys.into_iter().for_each(|key| answer.add_state(key));
+        answer.into_messages()
     }
 
     fn give(&self, objects: &[(ObjectKey, Vec<WriteId>)], items: &[Item], last: bool) -> Vec<Exchange> {
-        let mut envelopes = Vec::new();
+        let mut answer = Answer::new(self);
         let mut back = Vec::new();
         for (key, heads) in objects.iter().take(2 * MAX_ITEMS) {
-            envelopes.extend(self.news_since(key, heads));
+            answer.add_news(key, heads);
             let unknown = |head: &WriteId| self.object(key).is_none_or(|object| !object.knows(head));
             if !last && heads.iter().any(unknown) && !self.is_over(key) {
                 back.push((key.clone(), self.heads_for_want(key)));
             }
         }
-        envelopes.extend(items.iter().take(2 * MAX_ITEMS).flat_map(|item| self.envelopes_of(item)));
-        let mut messages = Store::gives(envelopes, true);
+        answer.add_items(items.iter().take(2 * MAX_ITEMS));
+        let mut messages = answer.into_messages();
         if !back.is_empty() {
             messages.push(Exchange::Want { objects: back, items: Vec::new(), last: true });
         }

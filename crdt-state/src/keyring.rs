@@ -98,6 +98,11 @@ impl Keyring {
         self.keys.get(epoch)
     }
 
+    /// A keyring with this epoch's key alone.
+    pub(crate) fn only(&self, epoch: &EpochId) -> Option<Keyring> {
+        Some(Keyring::new(*epoch, self.get(epoch)?.clone()))
+    }
+
     /// Whether an epoch's key is here.
     #[must_use]
     pub fn holds(&self, epoch: &EpochId) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Text;
 use crate::blob::BlobRef;
 
 /// A field's path in Kubernetes' notation: `spec.template.spec.containers[name="web"].image`,
@@ -23,11 +24,11 @@ pub enum Scalar {
     /// Any other number.
     Float(f64),
     /// A string.
-    Str(Arc<str>),
+    Str(Text),
     /// A value that is replaced as a whole, as canonical JSON: a list without a key, an empty map.
-    Json(Arc<str>),
+    Json(Text),
     /// A string to store as a [`blob`](crate::blob). Occurs only in edits; the document holds a reference.
-    External(Arc<str>),
+    External(Text),
     /// A reference to an external value.
     Blob(BlobRef),
 }
@@ -54,6 +55,16 @@ impl Scalar {
         match self {
             Scalar::Int(number) => Some(*number),
             _ => None,
+        }
+    }
+
+    /// How much it counts towards the size of the state, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Scalar::Str(text) | Scalar::Json(text) | Scalar::External(text) => text.len(),
+            Scalar::Blob(blob) => blob.bytes as usize,
+            Scalar::Null | Scalar::Bool(_) | Scalar::Int(_) | Scalar::Float(_) => size_of::<i64>(),
         }
     }
 }

@@ -12,7 +12,7 @@ use automerge::{ActorId, Change, ChangeHash, ExpandedChange};
 
 use crate::WriteId;
 use crate::leaf::{Edit, LeafPath, Scalar};
-use crate::object::{Authorship, Leaf, ObjectState, StoredChange, from_scalar, to_automerge};
+use crate::object::{Authorship, Leaf, ObjectState, Register, StoredChange, to_automerge};
 
 /// The operations holding a field's current values, in Automerge's order; empty if it is unset.
 type Standing = Vec<OpId>;
@@ -64,15 +64,15 @@ pub(crate) fn leaves_after(
         }
         let now = match &operation.action {
             OpType::Put(value) => {
-                let leaf = Leaf {
-                    value: from_scalar(value)?,
+                let leaf = Register {
+                    value: stored.value(value)?,
                     stamp: stored.stamp,
                     author: stored.envelope.author(),
                     write: stored.id,
                     counter,
                     others: Vec::new(),
                 };
-                leaves.insert(LeafPath::from(path.as_str()), leaf);
+                leaves.insert(LeafPath::from(path.as_str()), leaf.into());
                 vec![OpId::new(counter, &expanded.actor_id)]
             }
             // A document would drop the deletion of an absent field, and then differ from what was signed.

@@ -5,26 +5,56 @@
 //! operation counter, would let 200 old edits beat a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use automerge::{Automerge, ObjId as ExId, ROOT, ReadDoc, ScalarValue, Value};
+use automerge::{Automerge, ObjId as ExId, ROOT, ReadDoc, ScalarValue};
 use sha2::{Digest, Sha256};
 use skein_gossip::NodeId;
 
 use crate::blob::{self, BlobId, BlobRef};
 use crate::envelope::Envelope;
 use crate::leaf::{Edit, LeafPath, Scalar};
-use crate::{Hlc, ObjectKey, WriteId, layout, linear, path};
+use crate::{Hlc, ObjectKey, Text, WriteId, layout, linear, path};
 
+mod actors;
 mod compacted;
 mod history;
 mod merge;
 
+use actors::{Actors, Last};
 pub use history::{FORGOTTEN, FieldEdit, PastChange, field_edits};
+
+/// A text of so many bytes or more is not copied out of its change.
+const SHARED_BYTES: usize = 64;
+
+/// A field's [`Register`]. The versions of an object share those that have not changed.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Leaf(Arc<Register>);
+
+impl From<Register> for Leaf {
+    fn from(register: Register) -> Self {
+        Leaf(Arc::new(register))
+    }
+}
+
+impl Deref for Leaf {
+    type Target = Register;
+
+    fn deref(&self) -> &Register {
+        &self.0
+    }
+}
+
+impl DerefMut for Leaf {
+    fn deref_mut(&mut self) -> &mut Register {
+        Arc::make_mut(&mut self.0)
+    }
+}
 
 /// A field's value, its origin, and any concurrent values.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Leaf {
+pub struct Register {
     /// The winning value.
     pub value: Scalar,
     /// When it was written.
@@ -42,7 +72,7 @@ pub struct Leaf {
 impl Leaf {
     /// All values, the winner first.
     fn contenders(&self) -> impl Iterator<Item = Contender> {
-        let Leaf { stamp, author, write, counter, .. } = *self;
+        let Register { stamp, author, write, counter, .. } = **self;
         let first = Contender { value: self.value.clone(), stamp, author, write, counter };
         std::iter::once(first).chain(self.others.iter().cloned())
     }
@@ -98,15 +128,19 @@ impl StoredChange {
     pub fn chunk(&self) -> &[u8] {
         self.envelope.end_of_body(self.chunk_bytes)
     }
-}
 
-/// An actor's progress.
-#[derive(Debug, Clone, Copy)]
-struct Last {
-    /// Its last change, which is always kept.
-    id: WriteId,
-    /// How many of its changes touched `spec`.
-    spec_edits: u64,
+    /// The value of one of its operations, as [`from_scalar`] gives it. A long text stays in the envelope, which is kept for as long.
+    pub(crate) fn value(&self, value: &ScalarValue) -> Option<Scalar> {
+        let share = |text: Text| match text.len() {
+            ..SHARED_BYTES => text,
+            _ => self.envelope.share(&text).map_or(text, Text::from),
+        };
+        Some(match from_scalar(value)? {
+            Scalar::Str(text) => Scalar::Str(share(text)),
+            Scalar::Json(text) => Scalar::Json(share(text)),
+            other => other,
+        })
+    }
 }
 
 /// One object, with what is kept of its history. Immutable.
@@ -118,7 +152,7 @@ pub struct ObjectState {
     leaves: BTreeMap<LeafPath, Leaf>,
     blobs: BTreeSet<BlobId>,
     changes: BTreeMap<WriteId, Arc<StoredChange>>,
-    last: BTreeMap<Vec<u8>, Last>,
+    last: Actors,
     /// `None`: `changes` is its whole history.
     base: Option<Arc<compacted::Base>>,
     born: Hlc,
@@ -141,7 +175,7 @@ impl ObjectState {
     /// An object without changes.
     #[must_use]
     pub fn empty(key: ObjectKey) -> Self {
-        let (changes, leaves, last) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (changes, leaves, last) = (BTreeMap::new(), BTreeMap::new(), Actors::default());
         let (born, newest) = (Hlc::default(), Hlc::default());
         let (heads, blobs, base) = (Vec::new(), BTreeSet::new(), None);
         ObjectState { key, heads, version: 0, leaves, blobs, changes, last, base, born, newest, generation: 0 }
@@ -183,6 +217,12 @@ impl ObjectState {
         self.leaves.get(path).map(|leaf| &leaf.value)
     }
 
+    /// The length of its fields' paths and winning values, external ones included.
+    #[must_use]
+    pub fn field_bytes(&self) -> usize {
+        self.leaves.iter().map(|(path, leaf)| path.len() + leaf.value.bytes()).sum()
+    }
+
     /// The referenced blobs, including conflict losers.
     #[must_use]
     pub fn blobs(&self) -> &BTreeSet<BlobId> {
@@ -194,6 +234,20 @@ impl ObjectState {
     #[must_use]
     pub fn to_json(&self) -> serde_json::Value {
         layout::unflatten(self.leaves.iter().map(|(path, leaf)| (path, &leaf.value)))
+    }
+
+    /// The same with the external values that `resolve` gives.
+    #[must_use]
+    pub fn to_json_with(&self, resolve: impl Fn(&BlobRef) -> Option<Text>) -> serde_json::Value {
+        if self.blobs.is_empty() {
+            return self.to_json();
+        }
+        let resolved = |leaf: &Leaf| match &leaf.value {
+            Scalar::Blob(blob) => resolve(blob).map_or(Scalar::Blob(*blob), Scalar::External),
+            value => value.clone(),
+        };
+        let values: Vec<Scalar> = self.leaves.values().map(resolved).collect();
+        layout::unflatten(self.leaves.keys().zip(&values))
     }
 
     /// The stamp of its oldest change.
@@ -281,7 +335,7 @@ impl ObjectState {
             let adds = u64::from(change.touches_spec);
             self.generation += adds;
             let spec_edits = self.last.get(&change.actor).map_or(0, |last| last.spec_edits) + adds;
-            self.last.insert(change.actor.clone(), Last { id: change.id, spec_edits });
+            self.last.insert(&change.actor, Last { id: change.id, spec_edits });
         }
     }
 
@@ -333,7 +387,7 @@ fn leaves_of(doc: &Automerge, changes: &BTreeMap<WriteId, Arc<StoredChange>>) ->
             .iter()
             .filter_map(|(value, id)| {
                 let change = changes.get(&WriteId(doc.hash_for_opid(id)?.0))?;
-                let (value, ExId::Id(counter, ..)) = (from_automerge(value)?, id) else { return None };
+                let (value, ExId::Id(counter, ..)) = (change.value(value.as_scalar()?)?, id) else { return None };
                 let (stamp, author) = (change.stamp, change.envelope.author());
                 Some(Contender { value, stamp, author, write: change.id, counter: *counter })
             })
@@ -348,7 +402,7 @@ fn leaf_of(mut contenders: Vec<Contender>, changes: &BTreeMap<WriteId, Arc<Store
     let term = |write: &WriteId| changes.get(write).and_then(|change| change.decided).unwrap_or_default();
     contenders.sort_by_key(|one| (std::cmp::Reverse((term(&one.write), one.stamp, one.write)), one.counter));
     let (Contender { value, stamp, author, write, counter }, others) = (contenders.first()?.clone(), &contenders[1..]);
-    Some(Leaf { value, stamp, author, write, counter, others: others.to_vec() })
+    Some(Register { value, stamp, author, write, counter, others: others.to_vec() }.into())
 }
 
 pub(crate) fn to_automerge(value: &Scalar) -> ScalarValue {
@@ -364,10 +418,6 @@ pub(crate) fn to_automerge(value: &Scalar) -> ScalarValue {
         // The store has already substituted a reference. Even if not, a secret must not enter the history.
         Scalar::External(_) => ScalarValue::Null,
     }
-}
-
-fn from_automerge(value: &Value<'_>) -> Option<Scalar> {
-    from_scalar(value.as_scalar()?)
 }
 
 /// The leaf value that an Automerge scalar stands for, or `None` for one that this layout does not use.

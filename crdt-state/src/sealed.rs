@@ -5,6 +5,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use bytestring::ByteString;
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use serde::{Deserialize, Serialize};
@@ -13,7 +15,7 @@ use skein_gossip::NodeId;
 
 use crate::blob::{BlobId, BlobRef, MAX_BLOB_BYTES};
 use crate::keyring::{EpochId, Keyring};
-use crate::{ClusterId, ObjectKey};
+use crate::{ClusterId, ObjectKey, Text};
 
 /// How many bytes a salt is long.
 const SALT: usize = 16;
@@ -26,6 +28,7 @@ const OVERHEAD: usize = SALT + 16;
 pub struct Sealed {
     epoch: EpochId,
     nonce: [u8; 24],
+    #[serde(with = "crate::envelope::wire::block")]
     bytes: Arc<[u8]>,
 }
 
@@ -52,7 +55,7 @@ pub struct Unsealed {
     /// Its salt.
     pub salt: [u8; SALT],
     /// The text.
-    pub text: Arc<str>,
+    pub text: Text,
 }
 
 /// Secrets never show in a log.
@@ -101,15 +104,24 @@ impl Sealed {
     /// # Errors
     /// When it is too long, the key is missing, or authentication fails.
     pub fn open(&self, keyring: &Keyring, place: ValueContext<'_>) -> Result<Unsealed, SealError> {
+        let (salt, text) = self.decrypt(keyring, place)?;
+        Ok(Unsealed { id: BlobRef::of(&salt, &text).id, salt, text: text.into() })
+    }
+
+    /// The salt and the text.
+    pub(crate) fn decrypt(
+        &self,
+        keyring: &Keyring,
+        place: ValueContext<'_>,
+    ) -> Result<([u8; SALT], ByteString), SealError> {
         if self.bytes.len() > MAX_BLOB_BYTES + OVERHEAD {
             return Err(SealError::TooLong);
         }
         let cipher = cipher(keyring, &self.epoch).ok_or(SealError::NoKey(self.epoch))?;
         let payload = Payload { msg: &self.bytes, aad: &about(&self.epoch, place) };
         let clear = cipher.decrypt(XNonce::from_slice(&self.nonce), payload).map_err(|_| SealError::Broken)?;
-        let (salt, text) = clear.split_first_chunk::<SALT>().ok_or(SealError::Broken)?;
-        let text: Arc<str> = std::str::from_utf8(text).map_err(|_| SealError::Broken)?.into();
-        Ok(Unsealed { id: BlobRef::of(salt, &text).id, salt: *salt, text })
+        let salt = *clear.first_chunk::<SALT>().ok_or(SealError::Broken)?;
+        Ok((salt, Bytes::from(clear).slice(SALT..).try_into().map_err(|_| SealError::Broken)?))
     }
 
     /// Seals arbitrary bytes, such as a request, with `about` as associated data. `None` if the epoch's key is missing.

@@ -146,7 +146,10 @@ pub struct Store {
     clock: Hlc,
     merge_cache: MergeCache,
     objects: BTreeMap<ObjectKey, Arc<ObjectState>>,
+    /// The sum of the objects' [`ObjectState::field_bytes`].
+    field_bytes: usize,
     blobs: BlobTable,
+    spill: Option<Arc<dyn crate::spill::Spill>>,
     by_kind: BTreeMap<Kind, BTreeSet<ObjectKey>>,
     incarnations: IncarnationTable,
     /// See [`Store::set_reference_time`].
@@ -195,7 +198,9 @@ impl Store {
             clock: Hlc::default(),
             merge_cache,
             objects: BTreeMap::new(),
+            field_bytes: 0,
             blobs: BlobTable::default(),
+            spill: None,
             by_kind: BTreeMap::new(),
             incarnations: IncarnationTable::default(),
             reference_time: None,
@@ -268,6 +273,12 @@ impl Store {
     /// All live objects, in the order of their keys.
     pub fn objects(&self) -> impl Iterator<Item = &Arc<ObjectState>> {
         self.objects.iter().filter(|(key, _)| self.incarnations.is_live(key)).map(|(_, object)| object)
+    }
+
+    /// The size of all objects' fields, in bytes. It is the same at nodes with the same state.
+    #[must_use]
+    pub fn field_bytes(&self) -> usize {
+        self.field_bytes
     }
 
     /// How many live objects of a kind there are.
@@ -544,7 +555,8 @@ impl Store {
     fn index_object(&mut self, object: &Arc<ObjectState>) {
         let key = object.key().clone();
         self.wanted.set(Item::Object(key.clone()), Some(object.version()));
-        self.objects.insert(key.clone(), object.clone());
+        let before = self.objects.insert(key.clone(), object.clone());
+        self.field_bytes = self.field_bytes + object.field_bytes() - before.map_or(0, |before| before.field_bytes());
         self.settle_blobs(object);
         self.note_if_due(object);
         for name in self.incarnations.learn(&key) {

@@ -1,6 +1,7 @@
 //! The handle through which other tasks query the core and send it inputs, one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use skein_core::node::{Input, Node};
@@ -52,6 +53,8 @@ pub struct CoreHandle {
     waiters: Arc<Mutex<Waiters>>,
     /// The custom kinds that have had objects. Those without a definition could otherwise be found only by reading all objects.
     custom_kinds: Arc<Mutex<BTreeSet<Kind>>>,
+    /// What the core last said, which spares each write a query.
+    is_state_full: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
@@ -65,7 +68,16 @@ impl CoreHandle {
     pub(crate) fn new() -> (Self, mpsc::Receiver<ToCore>) {
         let (sender, receiver) = mpsc::channel(MAX_WAITING);
         let (changes, _) = broadcast::channel(MAX_CHANGES_BEHIND);
-        (CoreHandle { sender, changes, waiters: Arc::default(), custom_kinds: Arc::default() }, receiver)
+        (
+            CoreHandle {
+                sender,
+                changes,
+                waiters: Arc::default(),
+                custom_kinds: Arc::default(),
+                is_state_full: Arc::default(),
+            },
+            receiver,
+        )
     }
 
     /// Runs a function on the core's task and returns its result.
@@ -160,6 +172,14 @@ impl CoreHandle {
 
     pub(crate) async fn stop(&self) {
         let _ = self.sender.send(ToCore::Stop).await;
+    }
+
+    pub(crate) fn is_state_full(&self) -> bool {
+        self.is_state_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_state_full(&self, is_full: bool) {
+        self.is_state_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Remembers those of these kinds that are custom.

@@ -30,6 +30,7 @@ mod backend;
 mod background;
 pub mod backups;
 mod calling;
+mod capacity;
 mod checkup;
 mod claims;
 mod clock;
@@ -108,6 +109,8 @@ pub struct DaemonConfig {
     pub roams: Option<bool>,
     /// For how many days it keeps deleted objects; seven by default.
     pub trash_days: Option<u32>,
+    /// The most bytes of state that clients may add to at this node.
+    pub state_limit: Option<u64>,
     /// Which devices it offers to pods.
     pub devices: DeviceSettings,
     /// The join token. Without one, a cluster is created or resumed.

@@ -17,10 +17,12 @@ use skein_crdt_state::store::tables;
 use tracing::{debug, error};
 
 mod database;
+mod spill;
 mod wal;
 
 pub use database::Database;
 use database::{Updates, row_key};
+pub(crate) use spill::SpillFile;
 
 /// The database in the data directory.
 pub(crate) const FILE_NAME: &str = "state.redb";
@@ -33,7 +35,7 @@ const MAX_WAITING: usize = 1024;
 /// How long no batch must come before the file is shrunk.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Everything that a disk holds: (table, key, value).
+/// What a disk holds: (table, key, value). Large external values are read by [`Database::with_large_values`].
 pub type Rows = Vec<(String, Vec<u8>, Vec<u8>)>;
 
 /// Why the disk cannot be used. Nothing was written.
@@ -128,7 +130,7 @@ pub struct Disk {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Opens the disk in a data directory and reads all of it.
+/// Opens the disk in a data directory and reads its rows.
 ///
 /// # Errors
 /// When another daemon holds it or it cannot be read.

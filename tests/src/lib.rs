@@ -19,6 +19,7 @@ pub mod image;
 pub mod knock;
 pub mod lab;
 pub mod lan_name;
+pub mod large_state;
 pub mod leftovers;
 pub mod load;
 pub mod machine;

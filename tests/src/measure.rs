@@ -14,6 +14,7 @@ pub mod hybrid;
 pub mod idle;
 pub mod images;
 pub mod ingress;
+pub mod memory;
 pub mod network;
 pub mod requests;
 pub mod soak;

@@ -36,6 +36,7 @@ mod kubectl;
 mod kubectl_verbs;
 mod lab_itself;
 mod lab_tool;
+mod large_state;
 mod leases;
 mod long_away;
 mod lost_disk;

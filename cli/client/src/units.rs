@@ -96,6 +96,17 @@ pub fn max_pods(text: &str) -> Result<u32, String> {
     pods.ok_or_else(|| format!("expected a number of pods from 1 to 250, found {text}"))
 }
 
+/// The limit of the cluster's state, in bytes.
+///
+/// # Errors
+/// When it is no size, or so small that its unit was probably forgotten.
+pub fn state_limit(text: &str) -> Result<u64, String> {
+    let bytes = text.parse::<skein_values::quantity::Quantity>().ok().and_then(|size| u64::try_from(size.units()).ok());
+    bytes
+        .filter(|bytes| *bytes >= 1 << 20)
+        .ok_or_else(|| format!("\"{text}\" is not a size of 1Mi or more, such as 4Gi"))
+}
+
 /// The wall clock, in milliseconds since the Unix epoch.
 #[must_use]
 pub fn now_ms() -> u64 {

@@ -12,7 +12,7 @@ use super::{BATCHED_VERSION, Envelope, MAX_BATCH, Proof};
 const FIELDS: usize = 6;
 
 /// Serde's adapter for bytes as one block. Postcard encodes them like a sequence of `u8`, which serde would visit one by one.
-pub(super) mod block {
+pub(crate) mod block {
     use super::{Deserialize, Deserializer, Serializer};
 
     pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
@@ -67,7 +67,7 @@ impl<'de> Visitor<'de> for Fields {
             return Err(de::Error::custom("a Merkle path of the wrong length"));
         }
         let proof = Proof { version, signature, path: path.into() };
-        Ok(Envelope { author, sequence, body: body.into(), proof: proof.into() })
+        Ok(Envelope { author, sequence, body: bytes::Bytes::copy_from_slice(body), proof: proof.into() })
     }
 }
 

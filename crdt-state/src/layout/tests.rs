@@ -22,13 +22,15 @@ fn layout() -> Layout {
 }
 
 fn as_old(leaves: &BTreeMap<LeafPath, Scalar>) -> BTreeMap<LeafPath, Leaf> {
-    let leaf = |value: &Scalar| Leaf {
-        value: value.clone(),
-        stamp: Hlc(1),
-        author: NodeId([1; 32]),
-        write: WriteId([1; 32]),
-        counter: 1,
-        others: Vec::new(),
+    let leaf = |value: &Scalar| {
+        Leaf::from(crate::Register {
+            value: value.clone(),
+            stamp: Hlc(1),
+            author: NodeId([1; 32]),
+            write: WriteId([1; 32]),
+            counter: 1,
+            others: Vec::new(),
+        })
     };
     leaves.iter().map(|(path, value)| (path.clone(), leaf(value))).collect()
 }

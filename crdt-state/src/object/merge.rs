@@ -10,7 +10,7 @@ use automerge::ExpandedChange;
 use automerge::legacy::{Key, Op, OpId, OpType};
 use skein_gossip::injected::{self, Bug};
 
-use super::{Contender, Last, Leaf, ObjectState, StoredChange, from_scalar, leaf_of};
+use super::{Contender, Last, Leaf, ObjectState, StoredChange, leaf_of};
 use crate::checkpoint::{Checkpoint, Kept, Role};
 use crate::opened::Opened;
 use crate::validation::{self, ValidationError};
@@ -98,7 +98,7 @@ impl ObjectState {
             next.note(&change);
             let spec_edits = theirs.actors.get(actor).map_or(0, |actor| actor.spec_edits);
             let known = self.last.get(actor).map_or(0, |last| last.spec_edits);
-            next.last.insert(change.actor.clone(), Last { id: change.id, spec_edits: spec_edits.max(known) });
+            next.last.insert(&change.actor, Last { id: change.id, spec_edits: spec_edits.max(known) });
             next.heads.extend((kept.role == Role::Head).then_some(change.id));
         }
         // The next change counts on from the heads.
@@ -124,6 +124,6 @@ impl ObjectState {
 /// The field and the value that an operation of a change writes; `None`: it writes none.
 fn written(operation: &Op, counter: u64, change: &StoredChange) -> Option<(LeafPath, Contender)> {
     let (Key::Map(path), OpType::Put(value)) = (&operation.key, &operation.action) else { return None };
-    let (value, author) = (from_scalar(value)?, change.envelope.author());
+    let (value, author) = (change.value(value)?, change.envelope.author());
     Some((path.as_str().into(), Contender { value, stamp: change.stamp, author, write: change.id, counter }))
 }

@@ -7,7 +7,7 @@ use skein_gossip::{NodeId, Now};
 
 use super::{Item, Opened, Received, Record, Store, StoreChange, change_row, tables, unseen};
 use crate::blob::BlobId;
-use crate::{Body, Edit, Envelope, Hlc, NameKey, ObjectKey, ObjectState, Scalar, WriteId, checkpoint};
+use crate::{Body, Edit, Envelope, Hlc, NameKey, ObjectKey, ObjectState, Scalar, Text, WriteId, checkpoint};
 
 /// The hidden field that is written just before a deletion. A tombstone names no user, and that change does.
 pub const DELETION_NOTE: &str = "$deleted";
@@ -18,7 +18,7 @@ pub struct Removed {
     /// The object.
     pub object: Arc<ObjectState>,
     /// Its external values.
-    pub external_values: BTreeMap<BlobId, Arc<str>>,
+    pub external_values: BTreeMap<BlobId, Text>,
     /// When it was deleted; `None` if only a later incarnation says that it was.
     pub deleted_at: Option<Hlc>,
 }
@@ -133,6 +133,7 @@ impl Store {
     /// Removes an object from memory and disk, and returns its last state.
     pub(super) fn remove_object(&mut self, key: &ObjectKey) -> Option<unseen::DeletedObject> {
         let object = self.objects.remove(key)?;
+        self.field_bytes -= object.field_bytes();
         let last =
             unseen::DeletedObject { external_values: self.drop_blobs(key, &BTreeSet::new()), object: object.clone() };
         if let Some(kind) = self.by_kind.get_mut(key.kind()) {

@@ -17,6 +17,9 @@ use crate::rotations::{Rotation, RotationName};
 /// A rotation further in the future is deferred, since nodes with correct clocks could not supersede it. A day exceeds honest skew.
 const MAX_ROTATION_AHEAD_MS: u64 = 24 * 3600 * 1000;
 
+/// About how much an envelope adds to a value, in bytes.
+const ENVELOPE_BYTES: usize = 256;
+
 /// Values from this disk that cannot be read yet, by their row: the keys of their epochs are not here. They stay on the disk.
 #[derive(Debug, Default)]
 pub(super) struct Locked(BTreeMap<Vec<u8>, Opened>);
@@ -111,11 +114,11 @@ impl Store {
         let mut total = 0;
         let mut fits = |blob: &Blob| {
             let is_first = total == 0;
-            total += blob.envelope.size();
+            total += blob.len() + ENVELOPE_BYTES;
             is_first || total <= bytes
         };
         let outdated = self.blobs.not_under(&epoch).take_while(|(_, blob)| fits(blob));
-        let outdated: Vec<_> = outdated.map(|((key, _), blob)| (key.clone(), blob.salt, blob.text.clone())).collect();
+        let outdated: Vec<_> = outdated.map(|((key, _), blob)| (key.clone(), blob.salt, blob.text())).collect();
         outdated.into_iter().filter_map(|(key, salt, text)| self.write_blob(&key, salt, &text, epoch)).collect()
     }
 

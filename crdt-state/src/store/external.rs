@@ -19,12 +19,13 @@ use sha2::{Digest, Sha256};
 use super::{
     Body, Envelope, Item, ObjectKey, Opened, Received, Record, Store, StoreChange, change_row, epochs, tables,
 };
-use crate::blob::{self, Blob, BlobId, BlobRef, Externalized};
+use crate::blob::{self, Blob, BlobId, BlobRef, Content, Externalized};
 use crate::keyring::EpochId;
 use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::object::ObjectState;
 use crate::sealed::{SealError, Sealed, Unsealed, ValueContext};
-use crate::{Hlc, WriteId, layout};
+use crate::spill::{LargeValue, SealedValue, Spill};
+use crate::{Hlc, Text, WriteId};
 
 /// External values that an object which still exists no longer refers to.
 #[derive(Debug)]
@@ -32,7 +33,7 @@ pub struct Replaced {
     /// The object, as it is without them.
     pub object: Arc<ObjectState>,
     /// The values.
-    pub values: BTreeMap<BlobId, Arc<str>>,
+    pub values: BTreeMap<BlobId, Text>,
 }
 
 impl Store {
@@ -44,19 +45,14 @@ impl Store {
     /// An object's JSON, without name and status, with external values resolved. Missing ones are omitted; see [`Store::is_complete`].
     #[must_use]
     pub fn json_of(&self, object: &ObjectState) -> Value {
-        if object.blobs().is_empty() {
-            return object.to_json();
-        }
-        let resolve = |(path, leaf): (&LeafPath, &crate::Leaf)| (path.clone(), self.resolve(object.key(), &leaf.value));
-        let leaves: BTreeMap<LeafPath, Scalar> = object.leaves().iter().map(resolve).collect();
-        layout::unflatten(leaves.iter())
+        object.to_json_with(|blob| self.text_of(object.key(), blob))
     }
 
     /// Whether all of an object's winning external values have arrived.
     #[must_use]
     pub fn is_complete(&self, object: &ObjectState) -> bool {
         let is_here = |leaf: &crate::Leaf| match &leaf.value {
-            Scalar::Blob(blob) => self.text_of(object.key(), blob).is_some(),
+            Scalar::Blob(blob) => self.blobs.get(object.key(), &blob.id).is_some(),
             _ => true,
         };
         object.blobs().is_empty() || object.leaves().values().all(is_here)
@@ -74,17 +70,25 @@ impl Store {
 
     /// A referenced external value, if it has arrived.
     #[must_use]
-    pub fn text_of(&self, key: &ObjectKey, blob: &BlobRef) -> Option<&Arc<str>> {
-        self.blobs.get(key, &blob.id).map(|blob| &blob.text)
+    pub fn text_of(&self, key: &ObjectKey, blob: &BlobRef) -> Option<Text> {
+        self.blobs.get(key, &blob.id).map(Blob::text)
+    }
+
+    /// Those of an object's external values that have arrived, the losers of conflicts too.
+    pub fn values_of(&self, object: &ObjectState) -> impl Iterator<Item = (BlobId, Text)> {
+        object.blobs().iter().filter_map(|id| Some((*id, self.blobs.get(object.key(), id)?.text())))
+    }
+
+    /// Hands large values to a spill from now on.
+    pub fn set_spill(&mut self, spill: Arc<dyn Spill>) {
+        self.spill = Some(spill);
     }
 
     /// Resolves a blob reference to `Scalar::External`.
     #[must_use]
     pub fn resolve(&self, key: &ObjectKey, value: &Scalar) -> Scalar {
         match value {
-            Scalar::Blob(blob) => {
-                self.text_of(key, blob).map_or_else(|| value.clone(), |text| Scalar::External(text.clone()))
-            }
+            Scalar::Blob(blob) => self.text_of(key, blob).map_or_else(|| value.clone(), Scalar::External),
             value => value.clone(),
         }
     }
@@ -100,14 +104,14 @@ impl Store {
             salt.copy_from_slice(&digest[..16]);
             salt
         };
-        blob::externalize(state, edits, |blob| self.text_of(key, blob).cloned(), salt)
+        blob::externalize(state, edits, |blob| self.text_of(key, blob), salt)
     }
 
     /// Seals, signs and stores an applied edit's external values.
     pub(super) fn write_blobs(
         &mut self,
         key: &ObjectKey,
-        external_values: Vec<([u8; 16], Arc<str>)>,
+        external_values: Vec<([u8; 16], Text)>,
     ) -> Vec<Arc<Envelope>> {
         let mut envelopes = Vec::with_capacity(external_values.len());
         for (salt, text) in external_values {
@@ -122,7 +126,7 @@ impl Store {
         &mut self,
         key: &ObjectKey,
         salt: [u8; 16],
-        text: &Arc<str>,
+        text: &Text,
         epoch: EpochId,
     ) -> Option<Arc<Envelope>> {
         let id = BlobRef::of(&salt, text).id;
@@ -132,7 +136,7 @@ impl Store {
         let opened = Opened::new(self.sign(&body), body);
         let envelope = opened.envelope().clone();
         self.merge_cache.keep_verified(envelope.digest(), &opened);
-        self.hold(key, id, Blob { text: text.clone(), salt, epoch, envelope: envelope.clone() });
+        self.hold(key, id, Blob { content: Content::Memory(text.clone(), envelope.clone()), salt, epoch });
         Some(envelope)
     }
 
@@ -158,7 +162,7 @@ impl Store {
         if held.is_some_and(|held| self.rank(&epoch) <= self.rank(&held)) {
             return Received::Known;
         }
-        let blob = Blob { text, salt, epoch, envelope: opened.envelope().clone() };
+        let blob = Blob { content: Content::Memory(text, opened.envelope().clone()), salt, epoch };
         if !self.references(key, &id) {
             self.blobs.keep_early(key.clone(), id, blob);
             return Received::Known;
@@ -186,7 +190,7 @@ impl Store {
     }
 
     pub(crate) fn blob_envelope(&self, key: &ObjectKey, id: &BlobId) -> Option<Arc<Envelope>> {
-        self.blobs.get(key, id).map(|blob| blob.envelope.clone())
+        self.blobs.get(key, id).map(Blob::envelope)
     }
 
     /// The blobs of these changes that are still referenced.
@@ -224,20 +228,37 @@ impl Store {
     }
 
     /// Drops an object's other blobs and returns their values.
-    pub(super) fn drop_blobs(&mut self, key: &ObjectKey, referenced: &BTreeSet<BlobId>) -> BTreeMap<BlobId, Arc<str>> {
+    pub(super) fn drop_blobs(&mut self, key: &ObjectKey, referenced: &BTreeSet<BlobId>) -> BTreeMap<BlobId, Text> {
         let gone = self.blobs.retain(key, referenced);
         for (id, _) in &gone {
             self.records.push(Record { table: tables::BLOBS, key: blob_row(key, id), value: None });
             self.wanted.set(Item::Blob(key.clone(), *id), None);
         }
-        gone.into_iter().map(|(id, blob)| (id, blob.text)).collect()
+        gone.into_iter().map(|(id, blob)| (id, blob.text())).collect()
     }
 
-    fn hold(&mut self, key: &ObjectKey, id: BlobId, blob: Blob) {
-        let value = Some(blob.envelope.encode().into());
-        self.records.push(Record { table: tables::BLOBS, key: blob_row(key, &id), value });
+    fn hold(&mut self, key: &ObjectKey, id: BlobId, mut blob: Blob) {
+        let encoded: Arc<[u8]> = blob.envelope().encode().into();
+        self.records.push(Record { table: tables::BLOBS, key: blob_row(key, &id), value: Some(encoded.clone()) });
         self.wanted.set(Item::Blob(key.clone(), id), Some(epochs::version_of(&blob.epoch)));
+        if let Some(spill) = self.spill.as_ref().filter(|spill| spill.takes(blob.len()))
+            && let Some(data_key) = self.identity.keyring.only(&blob.epoch)
+        {
+            let sealed = SealedValue { envelope: spill.keep(encoded), key: data_key };
+            blob.content = Content::Spilled(match self.blobs.get(key, &id).map(|held| &held.content) {
+                Some(Content::Spilled(held)) => {
+                    held.reseal(sealed);
+                    held.clone()
+                }
+                _ => Arc::new(LargeValue::new(self.identity.cluster, blob.len(), sealed)),
+            });
+        }
         self.blobs.hold(key.clone(), id, blob);
+    }
+
+    /// The length of a value that is here.
+    pub(crate) fn blob_bytes(&self, key: &ObjectKey, id: &BlobId) -> usize {
+        self.blobs.get(key, id).map_or(0, Blob::len)
     }
 }
 

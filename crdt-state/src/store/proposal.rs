@@ -15,7 +15,7 @@ use skein_gossip::Now;
 use super::{DELETION_NOTE, EditError, Store};
 use crate::blob::{BlobRef, MAX_BLOB_BYTES};
 use crate::object::{self, Authorship};
-use crate::{Body, Edit, Envelope, Kind, NameKey, ObjectKey, ObjectState, Scalar, WriteId, snapshot, validation};
+use crate::{Body, Edit, Envelope, Kind, NameKey, ObjectKey, ObjectState, Scalar, Text, WriteId, snapshot, validation};
 
 /// The name of a record. No client can give it to a Lease.
 const RECORD_NAME: &str = "$proposal";
@@ -32,7 +32,7 @@ pub struct Proposal {
     /// A change, a tombstone, or both.
     envelopes: Vec<Arc<Envelope>>,
     /// The change's external values, with their salts.
-    values: Vec<([u8; 16], Arc<str>)>,
+    values: Vec<([u8; 16], Text)>,
 }
 
 impl Proposal {
@@ -177,7 +177,7 @@ impl Store {
         if !self.has_applied(proposal) {
             return None;
         }
-        let is_referenced = |(salt, text): &&([u8; 16], Arc<str>)| self.references(key, &BlobRef::of(salt, text).id);
+        let is_referenced = |(salt, text): &&([u8; 16], Text)| self.references(key, &BlobRef::of(salt, text).id);
         let values = proposal.values.iter().filter(is_referenced).cloned().collect();
         let mut envelopes = self.write_blobs(key, values);
         envelopes.extend(proposal.envelopes.iter().cloned());

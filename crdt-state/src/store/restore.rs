@@ -57,6 +57,16 @@ type OpenedRow = (Raw, Opened);
 impl Store {
     /// Loads (table, key, value) rows. Call it once, on an empty store.
     pub fn restore(&mut self, now: Now, records: impl IntoIterator<Item = (String, Vec<u8>, Vec<u8>)>) -> Vec<Damaged> {
+        self.restore_with(now, records, [])
+    }
+
+    /// The same with further keys and values of [`tables::BLOBS`]. These are taken one by one, so they need not all fit into memory.
+    pub fn restore_with(
+        &mut self,
+        now: Now,
+        records: impl IntoIterator<Item = (String, Vec<u8>, Vec<u8>)>,
+        large_values: impl IntoIterator<Item = Raw>,
+    ) -> Vec<Damaged> {
         let mut damaged = Vec::new();
         let mut by_table: BTreeMap<String, Vec<OpenedRow>> = BTreeMap::new();
         let mut lost_changes = LostChanges::default();
@@ -90,6 +100,15 @@ impl Store {
         self.restore_rotations(by_table.remove(tables::ROTATIONS).unwrap_or_default(), &mut damaged);
         damaged.iter().for_each(|record| lost_changes.note(&record.table, &record.record.0));
         self.restore_blobs(now, by_table.remove(tables::BLOBS).unwrap_or_default(), &lost_changes, &mut damaged);
+        for (key, value) in large_values {
+            match Envelope::decode(&value).and_then(|envelope| self.open(&Arc::new(envelope))) {
+                Ok(opened) => {
+                    self.skip_used_boots(std::iter::once(&**opened.envelope()));
+                    self.restore_blobs(now, vec![((key, value), opened)], &lost_changes, &mut damaged);
+                }
+                Err(error) => damaged.push(damage(tables::BLOBS, (key, value), error.to_string())),
+            }
+        }
         self.lost_changes = lost_changes;
         self.keep_members_twice(kept, &damaged);
         damaged

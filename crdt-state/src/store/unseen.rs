@@ -10,7 +10,7 @@ use skein_gossip::{NodeId, Now};
 use super::{EditError, Store, StoreChange};
 use crate::blob::BlobId;
 use crate::envelope::Envelope;
-use crate::{Edit, Hlc, Leaf, LeafPath, NameKey, ObjectKey, ObjectState, Scalar, WriteId};
+use crate::{Edit, Hlc, Leaf, LeafPath, NameKey, ObjectKey, ObjectState, Scalar, Text, WriteId};
 
 /// The maximum number of superseded objects kept while awaiting their tombstones. The lowest keys are evicted.
 const MAX_ENDED: usize = 256;
@@ -26,7 +26,7 @@ pub(super) struct DeletedObject {
     /// Its last state.
     pub(super) object: Arc<ObjectState>,
     /// Its external values.
-    pub(super) external_values: BTreeMap<BlobId, Arc<str>>,
+    pub(super) external_values: BTreeMap<BlobId, Text>,
 }
 
 /// An object created concurrently with the deletion of the same incarnation.
@@ -37,7 +37,7 @@ pub struct Unseen {
     /// Who deleted the incarnation.
     pub by: NodeId,
     /// Its external values.
-    external_values: BTreeMap<BlobId, Arc<str>>,
+    external_values: BTreeMap<BlobId, Text>,
 }
 
 impl Unseen {
@@ -68,13 +68,13 @@ impl Unseen {
 /// External values that were missing when their objects were deleted. They may still be in flight.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
-    external_values: BTreeMap<(ObjectKey, BlobId), Option<Arc<str>>>,
+    external_values: BTreeMap<(ObjectKey, BlobId), Option<Text>>,
     bytes: usize,
 }
 
 impl Awaited {
     /// Starts waiting for an object's winning external values that are not in `here`.
-    fn begin(&mut self, object: &ObjectState, here: &BTreeMap<BlobId, Arc<str>>) {
+    fn begin(&mut self, object: &ObjectState, here: &BTreeMap<BlobId, Text>) {
         for id in winning_references(object).filter(|id| !here.contains_key(id)) {
             if self.external_values.len() < MAX_AWAITED {
                 self.external_values.entry((object.key().clone(), id)).or_default();
@@ -89,7 +89,7 @@ impl Awaited {
     }
 
     /// Keeps a value if it is awaited.
-    pub(super) fn take(&mut self, key: &ObjectKey, id: &BlobId, text: &Arc<str>) {
+    pub(super) fn take(&mut self, key: &ObjectKey, id: &BlobId, text: &Text) {
         if self.external_values.is_empty() || self.bytes + text.len() > MAX_AWAITED_BYTES {
             return;
         }
@@ -108,7 +108,7 @@ impl Awaited {
     }
 
     /// The values received for an object.
-    fn of<'a>(&'a self, key: &ObjectKey) -> impl Iterator<Item = (BlobId, &'a Arc<str>)> + use<'a> {
+    fn of<'a>(&'a self, key: &ObjectKey) -> impl Iterator<Item = (BlobId, &'a Text)> + use<'a> {
         let of_it = self.external_values.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32]));
         of_it.filter_map(|((_, id), text)| Some((*id, text.as_ref()?)))
     }

@@ -74,7 +74,7 @@ fn lost_external_value(
     let values = values.chain(leaf.others.iter().map(|other| (&other.write, &other.value)));
     let mut still_there = values.filter(|(write, _)| heads.contains(write));
     still_there.find_map(|(write, value)| {
-        let is_there = matches!(value, Scalar::Blob(blob) if store.text_of(object.key(), blob) == Some(text));
+        let is_there = matches!(value, Scalar::Blob(blob) if store.text_of(object.key(), blob).as_ref() == Some(text));
         let lost =
             || format!("{} {path}: the text of an acknowledged value is gone: {write:?} {value:?}", object.key());
         (!is_there).then(lost)

@@ -111,6 +111,9 @@ impl World {
             merge_cache: self.merge_cache.clone(),
             serves_api: false,
             trash_days: skein_history::trash::DEFAULT_DAYS,
+            state_limit: None,
+            // Simulated values are small, so half of the nodes treat them all as large.
+            spill: number.is_multiple_of(2).then(|| std::sync::Arc::new(skein_crdt_state::spill::InMemory) as _),
             tenure: Duration::from_millis(self.knobs.tenure_ms),
             injected: self.knobs.injected,
         }

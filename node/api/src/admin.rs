@@ -17,10 +17,10 @@ use tokio_util::io::ReaderStream;
 
 use super::answer::{Answer, json_answer, set_content_type, text_answer};
 use super::backend::{AdminError, TokenOptions, TokenRole};
-use super::query::Query;
 use super::shell::{Call, Origin, Shell, now_ms};
 use super::{access, overview, reachability, users};
 use crate::stream_kind::StreamKind;
+use skein_kube::query::Query;
 
 /// The default and maximum number of uses of a join token.
 const DEFAULT_USES: u32 = 1;

@@ -27,9 +27,9 @@ use self::configured::Hook;
 use super::answer::{Answer, add_warnings, failure};
 use super::backend::{ApiRef, Rendered};
 use super::dial::text;
-use super::query::Query;
 use super::shell::{Call, Origin, Shell};
 use super::write::random_bytes;
+use skein_kube::query::Query;
 
 /// The header of the daemon's own requests. It counts only on the socket, whose user may remove any webhook anyway.
 pub const OWN_REQUEST_HEADER: &str = "skein-own-request";
@@ -187,7 +187,7 @@ async fn namespace_of(shell: &Shell, attributes: &Attributes) -> Result<Arc<Valu
         return Ok(Arc::new(Value::Null));
     }
     let found = shell.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.into() });
-    Ok(found.await?.ok_or_else(|| Status::not_found(&NAMESPACES, name))?.value.clone())
+    Ok(found.await?.ok_or_else(|| Status::not_found(&NAMESPACES, name))?.value.load())
 }
 
 /// What all webhooks and policies share of one request.

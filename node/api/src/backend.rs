@@ -21,7 +21,8 @@ pub use skein_model::network::address::Refusal;
 use skein_model::network::endpoints::NameIn;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
 pub use skein_model::request::TokenRole;
-use skein_model::request::{WriteError, WriteReply, WriteRequest};
+use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
+use skein_model::state_limit::StateFull;
 pub use skein_streams::{Duplex, PeerStream};
 use skein_web::status::drill::Forecast;
 use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue, SiteFacts};
@@ -211,6 +212,11 @@ pub trait Backend: LogSource + UsageSource {
         Box::pin(std::future::ready(Ok(AccountConsistency::default())))
     }
 
+    /// Whether the state has room for a write.
+    fn admit_size<'a>(&'a self, _op: &'a WriteOp) -> BoxFuture<'a, Result<Result<(), StateFull>, Stopped>> {
+        Box::pin(std::future::ready(Ok(Ok(()))))
+    }
+
     /// What the history is read from.
     fn history(&self) -> BoxFuture<'_, Result<Option<Past>, Stopped>> {
         Box::pin(std::future::ready(Ok(None)))
@@ -247,7 +253,7 @@ pub trait Backend: LogSource + UsageSource {
         let all = self.list(kind, namespace);
         Box::pin(async move {
             let all = all.await?;
-            let from = all.partition_point(|object| crate::paging::place(object) <= (&*after.0, &*after.1));
+            let from = all.partition_point(|object| object.place() <= (&*after.0, &*after.1));
             Ok(all.into_iter().skip(from).take(count).collect())
         })
     }

@@ -166,7 +166,7 @@ async fn is_retained(shell: &Shell, claim: &Rendered) -> Result<bool, Status> {
 async fn has_content_that_waits(shell: &Shell, namespace: &Arc<str>) -> Result<bool, Status> {
     for resource in resource::all().filter(|resource| resource.namespaced && resource.allows("update")) {
         for object in shell.backend.list(resource.kind(), Some(namespace.clone())).await? {
-            let has_finalizers = object.value["metadata"]["finalizers"].as_array().is_some_and(|all| !all.is_empty());
+            let has_finalizers = !object.value.outline()["metadata"]["finalizers"][0].is_null();
             if has_finalizers || (*resource == PERSISTENT_VOLUME_CLAIMS && is_retained(shell, &object).await?) {
                 return Ok(true);
             }

@@ -13,10 +13,10 @@ use skein_kube::status::Status;
 use super::access;
 use super::answer::{Answer, add_warnings, failure, json_answer};
 use super::backend::ApiRef;
-use super::query::Query;
 use super::read::{self, Shown};
 use super::routes::ApiRequest;
 use super::shell::{Call, Shell};
+use skein_kube::query::Query;
 
 mod admit;
 pub(crate) mod catalog;

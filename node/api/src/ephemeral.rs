@@ -57,7 +57,7 @@ pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
     value["spec"]["ephemeralContainers"] = all.clone().into();
     Box::pin(pods::admit(shell, asked.call, target, Some(&current.value), &mut value)).await?;
     if options.dry_run {
-        let object = Rendered { value: Arc::new(value), ..(*current).clone() };
+        let object = Rendered { value: value.into(), ..(*current).clone() };
         return Ok(object_answer(shell, target.resource, StatusCode::OK, &object));
     }
     let edits = edits(shell, target, &current, &key, &all).await?;

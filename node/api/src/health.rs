@@ -3,8 +3,8 @@
 use axum::http::{StatusCode, Uri};
 
 use super::answer::{Answer, text_answer};
-use super::query::Query;
 use super::shell::Shell;
+use skein_kube::query::Query;
 
 /// Whether the daemon answers at all.
 const PING: &str = "ping";

@@ -20,15 +20,15 @@ use super::answer::{Answer, json_answer};
 use super::claim_data::KeptData;
 use super::custom::catalog;
 use super::dial::text;
-use super::query::Query;
 use super::shell::{Call, Shell, now_ms};
+use skein_kube::query::Query;
 
 pub mod peers;
 mod requests;
 mod undo;
 mod volumes;
 
-pub(crate) use requests::{SESSION_HEADER, attribute, end_connection};
+pub(crate) use requests::{SESSION_HEADER, attribute, end_connection, is_restoring};
 pub use requests::{on_behalf_of, sign, with_notes};
 pub use skein_images::Author;
 

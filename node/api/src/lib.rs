@@ -36,7 +36,6 @@ mod page;
 mod paging;
 pub mod paths;
 pub mod proxy;
-pub mod query;
 mod quotas;
 mod reachability;
 pub mod read;

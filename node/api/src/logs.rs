@@ -16,10 +16,10 @@ use skein_limits::streams::Full;
 
 use super::answer::{Answer, set_content_type, too_many};
 use super::backend::{ApiRef, Backend, LogError, LogRequest, LogStream, Rendered};
-use super::query::Query;
 use super::remote_logs;
 use super::shell::{Call, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
+use skein_kube::query::Query;
 
 mod socket;
 

@@ -51,9 +51,10 @@ pub(crate) fn edit(authored: &mut Authored, edits: &[Edit], manager: &str, opera
     authored.messages.insert(write, message.to_string().into());
     for Edit { path, value } in edits.iter().cloned() {
         match value {
-            Some(value) => {
-                authored.leaves.insert(path, Leaf { value, stamp, author, write, counter: 0, others: Vec::new() })
-            }
+            Some(value) => authored.leaves.insert(
+                path,
+                Leaf::from(skein_crdt_state::Register { value, stamp, author, write, counter: 0, others: Vec::new() }),
+            ),
             None => authored.leaves.remove(&path),
         };
     }

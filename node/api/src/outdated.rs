@@ -18,9 +18,9 @@ use skein_values::time::parse_rfc3339;
 
 use super::answer::{Answer, json_answer};
 use super::backend::{ApiRef, Backend, Stopped};
-use super::query::Query;
 use super::shell::{Call, Shell};
 use super::{access, overview};
+use skein_kube::query::Query;
 
 /// Takes `?namespace=NAME`.
 ///

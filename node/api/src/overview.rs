@@ -23,8 +23,8 @@ use super::access;
 use super::answer::{Answer, json_answer};
 use super::backend::{ApiRef, Backend, Overview, Stopped};
 use super::custom::{catalog, is_missing};
-use super::query::Query;
 use super::shell::{Call, Shell, now_ms};
+use skein_kube::query::Query;
 
 const LISTED: [&Resource; 11] = [
     &PODS,
@@ -156,7 +156,7 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
         addresses: std::mem::take(&mut overview.api_addresses),
         checkups: std::mem::take(&mut overview.checkups),
         sites: std::mem::take(&mut overview.sites),
-        nodes: backend.list(NODES.kind(), None).await?.iter().map(|node| node.value.clone()).collect(),
+        nodes: backend.list(NODES.kind(), None).await?.iter().map(|node| node.value.load()).collect(),
         ..Facts::default()
     };
     if is_whole {
@@ -290,7 +290,7 @@ async fn add_objects(
                 _ => true,
             };
             if is_judged && rights.may_list(resource, namespace) {
-                facts.objects.push((about(resource, namespace, name), object.value.clone()));
+                facts.objects.push((about(resource, namespace, name), object.value.load()));
             }
         }
     }
@@ -352,7 +352,7 @@ async fn add_refused_writes(backend: &dyn Backend, rights: &mut Rights<'_>, fact
                 Some(resource) => about(resource, if resource.namespaced { namespace } else { "" }, name),
                 None => about(&EVENTS, own_namespace, own_name),
             };
-            facts.refused_writes.push((about, event.value.clone()));
+            facts.refused_writes.push((about, event.value.load()));
         }
     }
     Ok(())

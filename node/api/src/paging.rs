@@ -17,7 +17,7 @@ use skein_kube::status::Status;
 use skein_model::network::endpoints::NameIn;
 
 use super::backend::Rendered;
-use super::query::Query;
+use skein_kube::query::Query;
 
 /// The version of the first page, the namespace and name of the last object so far, and how many objects follow it.
 type Token = (u64, String, String, Option<usize>);
@@ -67,7 +67,7 @@ impl Page {
     /// Takes what was read, and those of it that the client selects.
     pub(super) fn add(&mut self, read: &[Arc<Rendered>], selected: Vec<Arc<Rendered>>) {
         let last = self.next.take().filter(|(_, count)| read.len() == *count).and(read.last());
-        self.next = last.map(|last| place(last)).map(|(a, b)| ((a.into(), b.into()), 2 * read.len()));
+        self.next = last.map(|last| last.place()).map(|(a, b)| ((a.into(), b.into()), 2 * read.len()));
         self.found.extend(selected);
     }
 
@@ -87,7 +87,7 @@ impl Page {
         let mut metadata = json!({"resourceVersion": version.to_string()});
         if self.found.len() > self.limit {
             self.found.truncate(self.limit);
-            let (namespace, name) = place(&self.found[self.limit - 1]);
+            let (namespace, name) = self.found[self.limit - 1].place();
             // Objects may have been added since the count.
             let left = left.map(|left| left.saturating_sub(self.limit).max(1));
             metadata["continue"] = BASE64.encode(json!([version, namespace, name, left]).to_string()).into();
@@ -97,12 +97,6 @@ impl Page {
         }
         (self.found, metadata)
     }
-}
-
-/// The namespace and name, by which lists are ordered.
-pub(super) fn place(object: &Rendered) -> (&str, &str) {
-    let metadata = &object.value["metadata"];
-    (metadata["namespace"].as_str().unwrap_or_default(), metadata["name"].as_str().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -115,7 +109,7 @@ mod tests {
     /// Walks 1000 objects in pages of 10, selecting every `nth`. Returns the pages' metadata, and how many objects were read.
     fn walk(nth: u64) -> (Vec<Value>, usize) {
         let object = |stamp: u64| {
-            let value = Arc::new(json!({"metadata": {"namespace": "a", "name": format!("{stamp:04}")}}));
+            let value = json!({"metadata": {"namespace": "a", "name": format!("{stamp:04}")}}).into();
             Arc::new(Rendered { value, key: None, heads: vec![], stamp, filled: None, managers: Managers::default() })
         };
         let all: Vec<_> = (0..1000).map(object).collect();
@@ -125,7 +119,7 @@ mod tests {
             let query = format!("limit=10&continue={text}");
             let mut page = Page::of(&Query::parse(Some(query.as_str())).unwrap()).unwrap();
             while let Some(((namespace, name), count)) = page.next_read() {
-                let from = all.partition_point(|object| place(object) <= (&*namespace, &*name));
+                let from = all.partition_point(|object| object.place() <= (&*namespace, &*name));
                 let read = &all[from..all.len().min(from + count)];
                 touched += read.len();
                 page.add(read, read.iter().filter(|object| object.stamp.is_multiple_of(nth)).cloned().collect());

@@ -8,7 +8,7 @@ use skein_kube::negotiate::{AcceptEntry, parse_accept};
 use skein_kube::resource::{self, Resource, Subresource};
 use skein_kube::status::Status;
 
-use super::query::decode_part;
+use skein_kube::query::decode_part;
 
 /// Every route that discovery does not list. `*` stands for one part, and at the end for any number. Outside `/api` and `/apis` no other
 /// path is answered, so a new route must be here, where the test of who may use which route finds it.

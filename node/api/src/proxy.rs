@@ -22,10 +22,10 @@ use super::admit::built_in;
 use super::answer::Answer;
 use super::backend::ApiRef;
 use super::dial::{self, ServicePort};
-use super::query::decode_part;
 use super::routes::Target;
 use super::shell::{Call, Shell};
 use super::{access, read};
+use skein_kube::query::decode_part;
 
 /// The port of a pod that declares none.
 const HTTP_PORT: u16 = 80;

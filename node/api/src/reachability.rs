@@ -66,7 +66,7 @@ impl Snapshot {
         let is_written = shown.key.is_some();
         if *resource == PODS {
             self.endpoints.pod(&name, PodFacts::of(value));
-            self.pods.insert(name, shown.value.clone());
+            self.pods.insert(name, shown.value.load());
         } else if *resource == SERVICES {
             self.endpoints.service(&name, Some(ServiceSpec::of(value)));
         } else if *resource == ENDPOINTS && is_written {
@@ -78,7 +78,7 @@ impl Snapshot {
         } else if *resource == NETWORK_POLICIES {
             self.policies.policy(&name, Some(value), &self.endpoints);
         } else if *resource == NODES {
-            self.nodes.insert(name.1, shown.value.clone());
+            self.nodes.insert(name.1, shown.value.load());
         }
     }
 

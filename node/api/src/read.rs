@@ -1,6 +1,5 @@
 //! Get, list and watch: objects in the form that a client wants, with this peer's resourceVersions.
 
-use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
 
+pub(crate) mod list;
 mod shown;
 
 use shown::Selector;
@@ -61,7 +61,7 @@ pub async fn managed(shell: &Shell, target: &Target) -> Result<(Rendered, Author
 pub fn with_managed_fields(resource: &Resource, object: &Rendered, authored: &Authored) -> Rendered {
     let mut value = (*object.value).clone();
     set_managed_fields(resource, &mut value, authored);
-    Rendered { value: Arc::new(value), ..object.clone() }
+    Rendered { value: value.into(), ..object.clone() }
 }
 
 pub(crate) fn set_managed_fields(resource: &Resource, object: &mut Value, authored: &Authored) {
@@ -159,12 +159,9 @@ pub(crate) async fn list(
     let total = if is_counted { Some(shell.backend.count(resource.kind(), namespace).await?) } else { None };
     let (objects, metadata) = page.finish(version, total);
     let objects = if selector.needs_prepared() { objects } else { resource.prepared(shell, &objects).await? };
-    let mut bytes = match form {
-        Form::Table(kind, include) => rows(shell, &resource, &objects, (kind, include), metadata),
-        Form::Object | Form::Metadata => items(shell, &resource, &objects, form, &metadata),
-    };
-    bytes.push(b'\n');
-    Ok(bytes_answer(StatusCode::OK, "application/json", bytes))
+    let objects = objects.into_iter().map(|object| (shell.hub.version_of(&object), object));
+    let body = list::body(resource, form, objects.map(|(version, object)| (object, version)).collect(), &metadata);
+    Ok(bytes_answer(StatusCode::OK, "application/json", Vec::new()).map(|_| body))
 }
 
 async fn fill(
@@ -185,7 +182,7 @@ async fn fill(
             }
             None => shell.backend.list_after(resource.kind(), namespace.clone(), after, count).await?,
         };
-        let mut objects: Vec<_> = read.iter().filter(|object| selector.may_select(&object.value)).cloned().collect();
+        let mut objects: Vec<_> = read.iter().filter(|object| selector.may_select_rendered(object)).cloned().collect();
         if selector.needs_prepared() {
             objects = resource.prepared(shell, &objects).await?;
             objects.retain(|object| selector.selects(&object.value));
@@ -326,45 +323,11 @@ fn write_object(resource: &Shown, form: Form, object: &Value, version: u64, colu
     };
 }
 
-fn rows(
-    shell: &Shell,
-    resource: &Shown,
-    objects: &[Arc<Rendered>],
-    (kind, include): (negotiate::TableVersion, IncludeObject),
-    metadata: Value,
-) -> Vec<u8> {
-    let values: Vec<&Value> = objects.iter().map(|object| &*object.value).collect();
-    let mut table = resource.table(&values, include, true, kind);
-    table["metadata"] = metadata;
-    set_row_versions(&mut table, objects.iter().map(|object| shell.hub.version_of(object)));
-    serde_json::to_vec(&table).unwrap_or_default()
-}
-
 fn set_row_versions(table: &mut Value, rows: impl Iterator<Item = u64>) {
     let Some(all) = table["rows"].as_array_mut() else { return };
     for (row, version) in all.iter_mut().zip(rows) {
         set_version(&mut row["object"], version);
     }
-}
-
-/// A list, written object by object: a copy of ten thousand pods would cost more than reading them.
-fn items(shell: &Shell, resource: &Shown, objects: &[Arc<Rendered>], form: Form, metadata: &Value) -> Vec<u8> {
-    let [api_version, _, kind] = match form {
-        Form::Metadata => ["meta.k8s.io/v1", "", "PartialObjectMetadataList"].map(str::to_owned),
-        _ => resource.names(),
-    };
-    let mut bytes = Vec::new();
-    // Writing into memory does not fail.
-    let _ = write!(bytes, "{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":[");
-    for (i, object) in objects.iter().enumerate() {
-        if i > 0 {
-            bytes.push(b',');
-        }
-        let version = shell.hub.version_of(object);
-        write_listed(resource, form, Versioned { value: &object.value, version }, &object.managers, false, &mut bytes);
-    }
-    bytes.extend(b"]}");
-    bytes
 }
 
 fn partial(object: &Value) -> Value {

@@ -200,7 +200,7 @@ fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
     if let Some(metadata) = value["metadata"].as_object_mut() {
         metadata.remove("uid");
     }
-    let nobody = Rendered { value: Arc::new(value), ..current.clone() };
+    let nobody = Rendered { value: value.into(), ..current.clone() };
     let warning = format!("{} is there again at once: {}", target.name(), why_recreated(target.resource));
     deleted(shell, target, &nobody, &DeleteOptions::default(), &[warning])
 }
@@ -331,7 +331,8 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
         if object.key.as_ref().is_none_or(|dependent| dependent.is_within(key)) {
             return false;
         }
-        let owners = object.value["metadata"]["ownerReferences"].as_array();
+        let outline = object.value.outline();
+        let owners = outline["metadata"]["ownerReferences"].as_array();
         owners.is_some_and(|owners| owners.iter().any(|reference| reference["uid"] == metadata["uid"]))
     };
     let mut found = Vec::new();
@@ -339,9 +340,9 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
         resource::all().filter(|resource| (resource.namespaced || namespace.is_none()) && resource.allows("update"))
     {
         for object in shell.backend.list(resource.kind(), namespace.clone()).await? {
-            let text = |field: &str| object.value["metadata"][field].as_str().unwrap_or_default().into();
             if names_it(&object) {
-                let reference = ApiRef { kind: resource.kind(), namespace: text("namespace"), name: text("name") };
+                let (namespace, name) = object.place();
+                let reference = ApiRef { kind: resource.kind(), namespace: namespace.into(), name: name.into() };
                 found.push((Target { resource, object: reference }, object));
             }
         }
@@ -468,7 +469,7 @@ fn at_its_end(target: &Target, current: &Rendered, options: &DeleteOptions) -> R
     let mut value = (*current.value).clone();
     value["metadata"]["deletionTimestamp"] = rfc3339(now_ms().saturating_add(u64::from(grace_s) * 1000)).into();
     value["metadata"]["deletionGracePeriodSeconds"] = grace_s.into();
-    Rendered { value: Arc::new(value), ..current.clone() }
+    Rendered { value: value.into(), ..current.clone() }
 }
 
 fn options(asked: &ApiRequest<'_>) -> Result<DeleteOptions, Status> {

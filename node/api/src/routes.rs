@@ -14,12 +14,12 @@ use super::answer::{Answer, bytes_answer, json_answer};
 use super::backend::ApiRef;
 use super::hub::Client;
 use super::paths::{self, Route};
-use super::query::Query;
 use super::read::Shown;
 use super::shell::{Call, Shell};
 use super::{
     access, custom, documents, ephemeral, evict, logs, overview, read, remove, scale, status, streams, usage, write,
 };
+use skein_kube::query::Query;
 
 /// A request whose path and query have been read.
 pub struct ApiRequest<'a> {

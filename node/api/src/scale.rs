@@ -78,7 +78,7 @@ async fn applied(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) ->
     if options.write.dry_run {
         shown["spec"]["replicas"] = body["spec"]["replicas"].clone();
     }
-    let current = Rendered { value: Arc::new(shown), ..(*current).clone() };
+    let current = Rendered { value: shown.into(), ..(*current).clone() };
     let mut answer = answer(shell, target, &current, &[])?;
     for warning in written.headers().get_all(WARNING) {
         answer.headers_mut().append(WARNING, warning.clone());

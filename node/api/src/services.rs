@@ -40,7 +40,7 @@ pub(super) async fn admit(
         });
     }
     check_lan_name(shell, target, current, new).await?;
-    let before = current.map(|current| current.value.clone());
+    let before = current.map(|current| current.value.load());
     let given = shell.backend.give_address(target.object.clone(), before, new.take()).await?;
     *new = given.map_err(|refusals| {
         let problems: Vec<Problem> =

@@ -116,7 +116,7 @@ async fn keep(
         let changes = gate_changes(&current.value, &status, options.field_validation)?;
         warnings.extend(changes.warnings);
         if options.dry_run {
-            after.value = Arc::new(with_conditions(&current.value, changes.conditions));
+            after.value = with_conditions(&current.value, changes.conditions).into();
         } else if let Some(key) = current.key.clone().filter(|_| !changes.conditions.is_empty()) {
             let uid = current.value["metadata"]["uid"].as_str().unwrap_or_default();
             let edits = readiness::edits(&authored.leaves, uid, &changes.conditions);
@@ -132,7 +132,7 @@ async fn keep(
     } else if asked.write_options()?.dry_run {
         let mut value = (*current.value).clone();
         value["status"] = status;
-        after.value = Arc::new(value);
+        after.value = value.into();
     } else {
         let key = current.key.clone().ok_or_else(|| Status::not_found(target.resource, target.name()))?;
         let mut edits = edits(shell, target, Some(key.clone()), target.resource.kind(), old, new).await?;

@@ -33,10 +33,10 @@ use super::admit::built_in;
 use super::answer::{Answer, too_many};
 use super::backend::{ApiRef, Backend, Rendered};
 use super::logs;
-use super::query::Query;
 use super::routes::ApiRequest;
 use super::shell::{Call, Shell};
 use super::stream_kind::StreamKind;
+use skein_kube::query::Query;
 
 /// The limit on clients with sessions through this peer; further ones must retry.
 pub const CLIENTS_LIMIT: usize = 256;

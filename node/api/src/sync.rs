@@ -9,8 +9,8 @@ use tokio::sync::Semaphore;
 
 use crate::answer::{Answer, json_answer};
 use crate::overview;
-use crate::query::Query;
 use crate::shell::{Call, Shell};
+use skein_kube::query::Query;
 
 /// How many requests may wait at once; further ones are refused. Each makes work for all members.
 const MAX_WAITING: usize = 8;

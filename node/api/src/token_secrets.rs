@@ -74,7 +74,7 @@ pub(crate) async fn warning(shell: &Shell, target: &Target, secret: &Value) -> R
 
 fn matters(change: &ProjectedChange) -> bool {
     let kind = change.object.kind.as_str();
-    let is_token = |secret: &Arc<Rendered>| kind == SECRETS.stored_kind && secret.value["type"] == TYPE;
+    let is_token = |secret: &Arc<Rendered>| kind == SECRETS.stored_kind && secret.value.text("type") == Some(TYPE);
     kind == SERVICE_ACCOUNTS.stored_kind || change.new.as_ref().is_some_and(is_token)
 }
 
@@ -87,7 +87,7 @@ async fn fill_all(shell: &Arc<Shell>) -> Result<(), Stopped> {
     let mut secrets = shell.backend.list(SECRETS.kind(), None).await?;
     // One that lacks values which are still on their way may have a token.
     secrets.retain(|secret| {
-        secret.value["type"] == TYPE && secret.value["metadata"]["annotations"][MISSING_VALUES].is_null()
+        secret.value.text("type") == Some(TYPE) && secret.value["metadata"]["annotations"][MISSING_VALUES].is_null()
     });
     let me = shell.backend.me().to_string();
     if secrets.is_empty()

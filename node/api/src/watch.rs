@@ -23,6 +23,7 @@ use super::backend::Rendered;
 use super::custom::is_missing;
 use super::hub::{Client, Entry, Refused, Snapshot, Start, Subscription, has_tag};
 use super::read::Shown;
+use super::read::list::piece_length;
 use super::shell::{Call, Shell};
 use crate::metrics::Metrics;
 
@@ -114,7 +115,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
     if request.begin == Begin::Present {
         let all = shell.backend.list(request.kind.clone(), request.namespace.clone()).await?;
         let all = request.shown.prepared(shell, &all).await?;
-        initial = all.into_iter().filter(|object| (request.selects)(&object.value)).collect();
+        initial = all.into_iter().filter(|object| (request.selects)(&object.value.outline())).collect();
     }
     let mut ends = call.until_revoked(shell, share);
     if let Shown::Custom(view) = &request.shown
@@ -145,7 +146,7 @@ struct Watch {
     request: WatchRequest,
     subscription: Subscription,
     initial: VecDeque<Arc<Rendered>>,
-    /// The changes that go into the next piece.
+    /// The changes that go into the next pieces.
     batch: Vec<Arc<Entry>>,
     mark: Option<bool>,
     ends_at: Instant,
@@ -200,7 +201,7 @@ impl Watch {
                 return None;
             }
             let mut piece = Vec::new();
-            if !self.ready_piece(&mut piece) {
+            if self.batch.is_empty() && !self.ready_piece(&mut piece) {
                 match self.wait().await {
                     Woken::Entry(entry) => {
                         self.batch.push(entry);
@@ -231,9 +232,10 @@ impl Watch {
     /// Writes the available output: initial objects, their bookmark, the backlog. `false`: none is left.
     fn ready_piece(&mut self, piece: &mut Vec<u8>) -> bool {
         if !self.initial.is_empty() {
-            for object in self.initial.drain(..self.initial.len().min(BATCH_LIMIT)).collect::<Vec<_>>() {
+            let count = piece_length(self.initial.iter().take(BATCH_LIMIT).map(|object| object.value.deferred_bytes()));
+            for object in self.initial.drain(..count).collect::<Vec<_>>() {
                 let version = self.shell.hub.version_of(&object);
-                self.write_event("ADDED", &object.value, &object.managers, version, piece);
+                self.write_event("ADDED", &object.value.load(), &object.managers, version, piece);
                 if self.initial.is_empty() {
                     self.shell.hub.note_given(self.request.client, version);
                 }
@@ -263,10 +265,12 @@ impl Watch {
         }
     }
 
-    /// Writes the events of the batch.
+    /// Writes the first events of the batch, as many as make a piece.
     async fn write_batch(&mut self, piece: &mut Vec<u8>) -> Result<(), Status> {
-        let mut changes = Vec::with_capacity(self.batch.len());
-        for entry in std::mem::take(&mut self.batch) {
+        let size = |entry: &Arc<Entry>| entry.old.iter().chain(&entry.new).map(Snapshot::unrendered_bytes).sum();
+        let count = piece_length(self.batch.iter().map(size));
+        let mut changes = Vec::with_capacity(count);
+        for entry in self.batch.drain(..count) {
             let [old, new] = [&entry.old, &entry.new].map(|object| object.as_ref().map(Snapshot::value));
             // The client keeps the version that it has, until the content has arrived.
             if !new.as_deref().is_some_and(is_missing) {

@@ -165,6 +165,8 @@ pub struct Node {
     introductions: introduction::Introductions,
     /// The nodes that this leader has reported as needing an upgrade.
     outdated: BTreeSet<NodeId>,
+    /// What has come of a full answer with external values.
+    bulk_sync: spread::BulkSync,
     /// When a clone of this node was last reported.
     clone_reported_at: Option<Instant>,
 }
@@ -179,8 +181,21 @@ impl Node {
         now: Now,
         records: Vec<(String, Vec<u8>, Vec<u8>)>,
     ) -> Result<(Self, Vec<Damaged>), StartError> {
+        Node::start_with(config, now, records, &mut std::iter::empty())
+    }
+
+    /// The same with the keys and values of further rows of external values, which are taken one at a time.
+    ///
+    /// # Errors
+    /// As for [`Node::start`].
+    pub fn start_with(
+        config: NodeConfig,
+        now: Now,
+        records: Vec<(String, Vec<u8>, Vec<u8>)>,
+        large_values: &mut dyn Iterator<Item = (Vec<u8>, Vec<u8>)>,
+    ) -> Result<(Self, Vec<Damaged>), StartError> {
         injected::inject(config.injected);
-        start::start(config, now, records)
+        start::start(config, now, records, large_values)
     }
 
     /// Handles one input. Never blocks or panics, whatever a peer sent.

@@ -17,7 +17,7 @@ use skein_model::custom::is_unsettled;
 use skein_model::network::endpoints::NameIn;
 use skein_model::objects::quota::Quota;
 use skein_model::release::FOURTH_RELEASE;
-use skein_model::rendered::{self, ApiRef, Managers, ProjectedChange, Rendered};
+use skein_model::rendered::{self, ApiRef, LazyValue, Managers, ProjectedChange, Rendered};
 
 mod autoscaling;
 mod budgets;
@@ -46,7 +46,7 @@ mod tests;
 
 use facts::Facts;
 
-use crate::node::agreed_since_ms;
+use crate::node::{agreed_since_ms, is_before_fourth};
 
 pub use network::Seen;
 pub(crate) use stored::given_uid;
@@ -123,7 +123,7 @@ struct Offer {
     emitted_ms: u64,
     unit: Unit,
     rendered: Arc<Rendered>,
-    at: Option<PodLocation>,
+    at: Option<Box<PodLocation>>,
 }
 
 /// One object rendered from a unit.
@@ -183,7 +183,7 @@ impl Projection {
     /// Where a pod is; `None`: there is no such pod, or it waits for a node.
     #[must_use]
     pub fn where_is(&self, pod: &ApiRef) -> Option<&PodLocation> {
-        self.shown.get(pod)?.first()?.at.as_ref()
+        self.shown.get(pod)?.first()?.at.as_deref()
     }
 
     /// The custom objects that have concurrent bodies.
@@ -240,6 +240,10 @@ impl Projection {
                 Unit::Endpoints(_) | Unit::Slice(..) => continue,
                 Unit::Object(key) if self.waits_for_external_values(sources, key) => continue,
                 Unit::Object(key) => {
+                    if let Some(object) = stored::deferrable(sources.store, key) {
+                        self.put_deferred(sources, object, &mut before);
+                        continue;
+                    }
                     let (made, due_ms) = self.facts.render_object(sources, key);
                     self.set_due(&unit, due_ms);
                     let built_in = stored::built_in(sources, key, &self.built_in);
@@ -262,7 +266,7 @@ impl Projection {
     /// A unit's last rendered objects.
     fn shown_by(&self, unit: &Unit) -> Vec<Arc<Value>> {
         let offers = self.made.get(unit).into_iter().flatten().filter_map(|object| self.shown.get(object));
-        offers.flatten().filter(|offer| offer.unit == *unit).map(|offer| offer.rendered.value.clone()).collect()
+        offers.flatten().filter(|offer| offer.unit == *unit).map(|offer| offer.rendered.value.load()).collect()
     }
 
     /// Clients see the previous version until all external values have arrived, which counts as a change. If no reachable peer has them,
@@ -327,21 +331,48 @@ impl Projection {
             }
         }
         for Made { object, value, key, heads, newest_ms, over, at, common } in made {
-            let shown = self.get(&object).cloned();
-            before.entry(object.clone()).or_insert(shown);
             let stamp = rendered::stamp(newest_ms, common.as_ref().unwrap_or(&value));
             let filled = at.as_ref().filter(|_| over).map(|at| at.slot.clone());
             let emitted_ms = if matches!(unit, Unit::Events(_)) { newest_ms } else { 0 };
             let managers = Managers::default();
-            let rendered = Arc::new(Rendered { value: Arc::new(value), key, heads, stamp, filled, managers });
-            let offers = self.shown.entry(object).or_insert_with(|| Vec::with_capacity(1));
-            offers.retain(|offer| offer.unit != unit);
-            offers.push(Offer { over, emitted_ms, unit: unit.clone(), rendered, at });
-            offers.sort_by(|a, b| (a.over, b.emitted_ms, &a.unit).cmp(&(b.over, a.emitted_ms, &b.unit)));
+            let rendered = Arc::new(Rendered { value: value.into(), key, heads, stamp, filled, managers });
+            self.offer(object, Offer { over, emitted_ms, unit: unit.clone(), rendered, at: at.map(Box::new) }, before);
         }
         if !now.is_empty() {
             self.made.insert(unit, now.into_iter().collect());
         }
+    }
+
+    /// Shows an object that is rendered only when it is read.
+    fn put_deferred(
+        &mut self,
+        sources: &Sources<'_>,
+        object: &Arc<ObjectState>,
+        before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>,
+    ) {
+        let (key, newest_ms) = (object.key(), object.newest().millis());
+        let (unit, name) = (Unit::Object(key.clone()), api_ref(key));
+        self.set_due(&unit, None);
+        self.put_beside(unit.clone(), conflict::events(sources, key), vec![name.clone()], before);
+        let value = LazyValue::deferred(sources.store, object, stored::plain);
+        // Only the stamps of earlier releases need the value.
+        let stamp = if is_before_fourth(sources.store, newest_ms) {
+            rendered::stamp(newest_ms, &value.load())
+        } else {
+            rendered::stored_stamp(object)
+        };
+        let (key, heads) = (Some(key.clone()), object.heads().to_vec());
+        let rendered = Arc::new(Rendered { value, key, heads, stamp, filled: None, managers: Managers::default() });
+        self.offer(name, Offer { over: false, emitted_ms: 0, unit, rendered, at: None }, before);
+    }
+
+    /// Replaces what the offer's unit has offered under this name.
+    fn offer(&mut self, object: ApiRef, offer: Offer, before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>) {
+        let offers = self.shown.entry(object.clone()).or_insert_with(|| Vec::with_capacity(1));
+        before.entry(object).or_insert_with(|| offers.first().map(|shown| shown.rendered.clone()));
+        offers.retain(|other| other.unit != offer.unit);
+        offers.push(offer);
+        offers.sort_by(|a, b| (a.over, b.emitted_ms, &a.unit).cmp(&(b.over, a.emitted_ms, &b.unit)));
     }
 
     /// Gives the objects that were rendered anew their field managers. A change of status keeps those that may be rendered already.
@@ -384,8 +415,8 @@ impl Projection {
             let stamp = match old.as_ref().filter(|old| !is_only_stored || old.key == new.key) {
                 Some(old)
                     if rendered::is_same_but_raised(old.stamp, own)
-                        && old.value == new.value
-                        && old.heads == new.heads =>
+                        && old.heads == new.heads
+                        && old.value == new.value =>
                 {
                     old.stamp
                 }
@@ -406,8 +437,9 @@ impl Projection {
             if old == new {
                 continue;
             }
-            let uid = |rendered: &Option<Arc<Rendered>>| Some(rendered.as_ref()?.value["metadata"]["uid"].clone());
-            if old.is_some() && new.is_some() && uid(&old) != uid(&new) {
+            let is_replaced = old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| !have_one_uid(old, new));
+            let [old, new] = [old, new].map(|rendered| rendered.as_ref().map(Rendered::detached));
+            if is_replaced {
                 // A client awaiting the old object's deletion would otherwise wait forever.
                 changes.push(ProjectedChange { object: object.clone(), old, new: None });
                 changes.push(ProjectedChange { object, old: None, new });
@@ -416,6 +448,13 @@ impl Projection {
             }
         }
         changes
+    }
+}
+
+fn have_one_uid(one: &Rendered, other: &Rendered) -> bool {
+    match one.value.source().zip(other.value.source()) {
+        Some((one, other)) => one.key() == other.key(),
+        None => one.value.outline()["metadata"]["uid"] == other.value.outline()["metadata"]["uid"],
     }
 }
 

@@ -84,8 +84,9 @@ impl Election {
         self.timers.clear(&Timer::Answers);
         self.timers.set(Timer::Tenure, leader_state.tenure_ends);
         self.role = Role::Leader(leader_state);
-        (self.followed, self.silent) = (None, None);
-        for peer in self.alive.iter().filter(|peer| **peer != self.me) {
+        self.followed = None;
+        let silent = self.silent.take();
+        for peer in self.alive.iter().filter(|peer| **peer != self.me && Some(**peer) != silent) {
             self.peers.entry(*peer).or_default().contact = Some(now);
         }
         self.on_heartbeat_due(now);

@@ -306,7 +306,7 @@ impl Election {
     }
 
     /// When a peer's last election frame arrived. A new leader counts live peers as heard at its election, so none is declared lost
-    /// before it was asked to reply.
+    /// before it was asked to reply. The exception is a leader whose silence caused the election: it had to be heard all along.
     #[must_use]
     pub fn last_contact(&self, peer: &NodeId) -> Option<Instant> {
         self.peers.get(peer)?.contact

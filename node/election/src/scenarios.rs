@@ -63,6 +63,20 @@ fn when_the_leader_of_five_falls_silent_another_leads_in_well_under_two_seconds(
 }
 
 #[test]
+fn a_new_leader_counts_the_silence_of_the_old_one_from_its_last_heartbeat() {
+    for seed in 0..20 {
+        let mut world = settled(seed, 5, Knobs::default());
+        let old = world.quorate_leader().unwrap();
+        let rest = others(&world, old);
+        world.partition(std::slice::from_ref(&rest));
+        world.run_ms(100);
+        let heard: Vec<_> = rest.iter().map(|node| world.last_contact(*node, old)).collect();
+        world.until(4_000, |w| w.agree(&rest) && w.leaders().iter().any(|l| *l != old)).unwrap();
+        assert_eq!(Vec::from_iter(rest.iter().map(|node| world.last_contact(*node, old))), heard, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_leader_that_is_shut_down_hands_over_in_a_few_round_trips() {
     for seed in 0..20 {
         let mut world = settled(seed, 3, Knobs::default());

@@ -172,6 +172,10 @@ impl World {
         (0..self.hosts.len()).filter(|h| self.leads(*h)).collect()
     }
 
+    pub(super) fn last_contact(&self, host: usize, peer: usize) -> Option<Instant> {
+        self.hosts[host].machine.as_ref()?.last_contact(&id(peer))
+    }
+
     fn leads(&self, host: usize) -> bool {
         self.hosts[host].machine.as_ref().is_some_and(|m| m.leadership().mine)
     }

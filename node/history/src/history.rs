@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skein_claims::Emptying;
-use skein_crdt_state::blob::BlobRef;
 use skein_crdt_state::{ClusterId, EpochId, Keyring, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 
@@ -45,10 +44,7 @@ impl Snapshot {
     /// The snapshot of a node.
     #[must_use]
     pub fn of(store: &Store, trash: &Trash, policy: Policy, now: Time) -> Self {
-        let with_values = |object: &Arc<ObjectState>| {
-            let text = |id| Some((id, store.text_of(object.key(), &BlobRef { id, bytes: 0 })?.clone()));
-            (object.clone(), object.blobs().iter().copied().filter_map(text).collect())
-        };
+        let with_values = |object: &Arc<ObjectState>| (object.clone(), store.values_of(object).collect());
         let members = store.members().iter().map(|member| (member.id, (member.name.clone(), member.is_active())));
         Snapshot {
             live: store.objects().filter(|object| is_recorded(object.key().kind())).map(with_values).collect(),

@@ -23,7 +23,7 @@ use skein_claims::{Emptying, Fate, Item, Position, Room, Stay, Tombstone, fate};
 use skein_crdt_state::blob::BlobId;
 use skein_crdt_state::object::PastChange;
 use skein_crdt_state::store::{DELETION_NOTE, Removed};
-use skein_crdt_state::{Envelope, Hlc, WriteId};
+use skein_crdt_state::{Envelope, Hlc, Text, WriteId};
 use skein_crdt_state::{EpochId, Keyring, LeafPath, Message, ObjectKey, ObjectState, Record, Scalar, Sealed, Store};
 use skein_model::objects::volume_claim::{self, VOLUME_KIND, VOLUME_PREFIX};
 use skein_values::kind::SNAPSHOT_KIND;
@@ -56,7 +56,7 @@ const CHECK_BYTES: usize = 8;
 pub type Row = (Vec<u8>, Vec<u8>);
 
 /// External values by their ids.
-pub(crate) type Values = BTreeMap<BlobId, Arc<str>>;
+pub(crate) type Values = BTreeMap<BlobId, Text>;
 
 /// A moment at this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -218,7 +218,8 @@ pub struct Trash {
     pub(crate) horizon: Horizon,
     pub(crate) cuts: Cuts,
     are_cuts_unsaved: bool,
-    records: Vec<Record>,
+    /// The last of each row. A large deletion pushes its own entries out, and those should not wait in memory.
+    records: BTreeMap<Arc<[u8]>, Record>,
 }
 
 impl Trash {
@@ -239,7 +240,7 @@ impl Trash {
                     .or_else(|| read_row(&key, &value).map(|entry| undated.push(entry))),
             };
             if read.is_none() {
-                trash.records.push(Record { table: TABLE, key: key[..].into(), value: None });
+                trash.write(Some(Record { table: TABLE, key: key[..].into(), value: None }));
                 corrupt.push((key, value));
             }
         }
@@ -370,14 +371,18 @@ impl Trash {
     /// What must be written to disk since the last call. `is_writing`: other records go there anyway.
     pub fn drain_records(&mut self, is_writing: bool) -> Vec<Record> {
         if is_writing && std::mem::take(&mut self.are_cuts_unsaved) {
-            self.records.extend(row(CUTS_ROW, &self.cuts));
+            self.write(row(CUTS_ROW, &self.cuts));
         }
-        std::mem::take(&mut self.records)
+        std::mem::take(&mut self.records).into_values().collect()
+    }
+
+    fn write(&mut self, record: Option<Record>) {
+        self.records.extend(record.map(|record| (record.key.clone(), record)));
     }
 
     fn insert(&mut self, entry: Entry) {
         self.remove(&entry.key);
-        self.records.extend(row(entry.key.to_string().as_bytes(), &(&entry, entry.since_ms)));
+        self.write(row(entry.key.to_string().as_bytes(), &(&entry, entry.since_ms)));
         self.index(entry);
     }
 
@@ -394,12 +399,12 @@ impl Trash {
             self.horizon.since_ms = self.horizon.since_ms.max(entry.place().0);
         }
         self.remove(key);
-        self.records.push(Record { table: TABLE, key: key.to_string().into_bytes().into(), value: None });
+        self.write(Some(Record { table: TABLE, key: key.to_string().into_bytes().into(), value: None }));
     }
 
     fn save_horizon(&mut self, before: Horizon) {
         if self.horizon != before {
-            self.records.extend(row(HORIZON_ROW, &self.horizon));
+            self.write(row(HORIZON_ROW, &self.horizon));
         }
     }
 

@@ -18,6 +18,7 @@ pub mod negotiate;
 pub mod openapi;
 pub mod patch;
 pub mod protobuf;
+pub mod query;
 pub mod resource;
 pub mod review;
 pub mod schema;

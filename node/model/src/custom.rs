@@ -11,13 +11,12 @@
 //! 6. A write touches only the values that it changes. Otherwise it would compete with a concurrent write of the others.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use skein_crdt_state::blob::MAX_BLOB_BYTES;
 use skein_crdt_state::layout::{self, FlattenError};
-use skein_crdt_state::{Edit, Kind, Layout, LeafPath, ObjectKey, ObjectState, Scalar, Store, WriteId};
+use skein_crdt_state::{Edit, Kind, Layout, LeafPath, ObjectKey, ObjectState, Scalar, Store, Text, WriteId};
 
 mod body;
 pub mod finalizers;
@@ -360,7 +359,7 @@ fn parse<T: for<'a> Deserialize<'a>>(text: Option<&str>) -> Result<T, Missing> {
 }
 
 fn scalar(value: &Value) -> Result<Scalar, StoreError> {
-    let text: Arc<str> = value.to_string().into();
+    let text = Text::from(value.to_string());
     match text.len() {
         ..=MAX_INLINE_BYTES => Ok(Scalar::Str(text)),
         bytes if bytes > MAX_BLOB_BYTES => Err(StoreError::TooLarge(bytes)),

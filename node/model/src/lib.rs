@@ -22,5 +22,6 @@ pub mod request;
 pub mod runtime;
 pub mod sites;
 pub mod slot;
+pub mod state_limit;
 pub mod status;
 pub mod terminating_pod;

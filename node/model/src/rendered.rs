@@ -10,8 +10,10 @@ use skein_values::kind;
 pub use skein_values::time::rfc3339;
 
 mod derived;
+mod lazy;
 
 pub use derived::add_derived_fields;
+pub use lazy::{LazyValue, Render};
 
 /// The leaf with the visible name of a client's event, which is stored under another name.
 pub const SHOWN_NAME_LEAF: &str = "$name";
@@ -61,8 +63,6 @@ pub struct ApiRef {
 /// An object as clients see it at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rendered {
-    /// The whole object but for `metadata.resourceVersion`, which the API adds.
-    pub value: Arc<Value>,
     /// The key to write to; for a slot's pod, the slot. `None`: it exists only in reports, like an Event or an unwanted pod.
     pub key: Option<ObjectKey>,
     /// The heads of the stored object.
@@ -70,6 +70,8 @@ pub struct Rendered {
     /// 47 bits: milliseconds since 2024-01-01 of the newest contribution, then a hash of the value. It is higher than that of the
     /// value before, at this peer, and the same at all peers unless one had to [raise](raised) it for that.
     pub stamp: u64,
+    /// The whole object but for `metadata.resourceVersion`, which the API adds. It is compared after the fields that are cheaper to.
+    pub value: LazyValue,
     /// Of a pod that is not wanted any more, the slot that it filled.
     pub filled: Option<ObjectKey>,
     /// Its `managedFields`, which `value` lacks.
@@ -95,9 +97,9 @@ impl Managers {
 
     /// The same for one pod, if the stored object is a slot.
     #[must_use]
-    pub fn of_pod(self, pod: &Value) -> Self {
+    pub fn of_pod(self, pod: &LazyValue) -> Self {
         let is_slot = self.stored.as_ref().is_some_and(|stored| stored.key().kind().as_str() == crate::slot::SLOT_KIND);
-        Managers { pod: pod["metadata"]["uid"].as_str().filter(|_| is_slot).map(Arc::from), ..self }
+        Managers { pod: is_slot.then(|| pod["metadata"]["uid"].as_str()).flatten().map(Arc::from), ..self }
     }
 
     /// The stored object that they follow from.
@@ -137,11 +139,31 @@ impl std::fmt::Debug for Managers {
 }
 
 impl Rendered {
+    /// This version for another holder, whose reading of a [deferred](LazyValue) value leaves nothing in memory here.
+    #[must_use]
+    pub fn detached(self: &Arc<Self>) -> Arc<Self> {
+        if self.value.source().is_none() {
+            return self.clone();
+        }
+        Arc::new(Rendered { value: self.value.detached(), ..Rendered::clone(self) })
+    }
+
+    /// Its namespace and name, by which lists are ordered.
+    #[must_use]
+    pub fn place(&self) -> (&str, &str) {
+        if let Some(stored) = self.value.source() {
+            return (stored.key().namespace().unwrap_or_default(), stored.key().name());
+        }
+        let metadata = &self.value["metadata"];
+        (metadata["namespace"].as_str().unwrap_or_default(), metadata["name"].as_str().unwrap_or_default())
+    }
+
     /// Whether it shows nothing but its stored object, so that only a write changes it.
     #[must_use]
     pub fn is_only_stored(&self) -> bool {
         let is_plain = |key: &ObjectKey| !DERIVED_KINDS.contains(&key.kind().as_str());
-        self.key.as_ref().is_some_and(is_plain) && self.value.get("aggregationRule").is_none()
+        self.value.source().is_some()
+            || (self.key.as_ref().is_some_and(is_plain) && self.value.get("aggregationRule").is_none())
     }
 
     /// Whether a stamp is this version's, as this or another peer has it.

@@ -132,7 +132,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let addresses = LocalAddresses::of(config);
     let node_config = node_config(config, &keys, &entry, &addresses)?;
     let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
-    let (mut node, metrics) = load_node(node_config, &entry.file, clock, rows)?;
+    let (mut node, metrics) = load_node(node_config, &entry.file, clock, &database, rows)?;
     let (handle, receiver) = CoreHandle::new();
     let (disk, written) = start_disk(&config.data_dir, database)?;
     let key_manager = key_manager(config, &entry, seal, me, &handle, &net, &access)?;
@@ -203,9 +203,11 @@ fn load_node(
     config: NodeConfig,
     file: &ClusterFile,
     clock: Clock,
+    database: &crate::disk::Database,
     rows: Rows,
 ) -> Result<(Node, Arc<Metrics>), DaemonError> {
-    let (mut node, damaged) = Node::start(config, clock.now(), rows)?;
+    let (mut node, damaged) =
+        database.with_large_values(|values| Node::start_with(config, clock.now(), rows, values))??;
     if file.joined_with < THIRD_RELEASE {
         node.set_joined_earlier();
     }
@@ -382,6 +384,8 @@ fn node_config(
         keyring: entry.epochs.keyring(),
         tenure: TENURE,
         trash_days: config.trash_days.unwrap_or(skein_history::trash::DEFAULT_DAYS),
+        state_limit: config.state_limit,
+        spill: Some(Arc::new(crate::disk::SpillFile::new(&config.data_dir))),
         injected: config.injected,
         name,
     })

@@ -28,6 +28,7 @@ use skein_model::devices::Listed;
 use skein_model::network::address;
 use skein_model::network::endpoints::NameIn;
 use skein_model::release::SECOND_RELEASE;
+use skein_model::state_limit::StateFull;
 use skein_model::{conflicts, request as core};
 use skein_net::NetHandle;
 use skein_runtime::meter::Meter;
@@ -127,13 +128,13 @@ impl Backend for Daemon {
     }
 
     fn get(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Arc<Rendered>>, Stopped>> {
-        self.ask(move |node, _| node.projection().get(&object).cloned()).boxed()
+        self.ask(move |node, _| node.projection().get(&object).map(Rendered::detached)).boxed()
     }
 
     fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>> {
         async move {
             let found = self.ask(move |node, _| {
-                let rendered = node.projection().get(&object)?.clone();
+                let rendered = node.projection().get(&object)?.detached();
                 let stored = rendered.key.as_ref().and_then(|key| node.store().object(key)).cloned();
                 Some((rendered, stored))
             });
@@ -181,7 +182,7 @@ impl Backend for Daemon {
 
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {
         self.ask(move |node, _| {
-            node.projection().list(&kind, namespace.as_deref()).map(|(_, rendered)| rendered.clone()).collect()
+            node.projection().list(&kind, namespace.as_deref()).map(|(_, rendered)| rendered.detached()).collect()
         })
         .boxed()
     }
@@ -195,7 +196,7 @@ impl Backend for Daemon {
     ) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {
         self.ask(move |node, _| {
             let rest = node.projection().list_after(&kind, namespace.as_deref(), after);
-            rest.take(count).map(|(_, rendered)| rendered.clone()).collect()
+            rest.take(count).map(|(_, rendered)| rendered.detached()).collect()
         })
         .boxed()
     }
@@ -243,6 +244,14 @@ impl Backend for Daemon {
         request: core::WriteRequest,
     ) -> BoxFuture<'_, Result<Result<core::WriteReply, core::WriteError>, Stopped>> {
         async move { self.core.write(request).await.map_err(|_| Stopped) }.boxed()
+    }
+
+    fn admit_size<'a>(&'a self, op: &'a core::WriteOp) -> BoxFuture<'a, Result<Result<(), StateFull>, Stopped>> {
+        if !self.core.is_state_full() {
+            return std::future::ready(Ok(Ok(()))).boxed();
+        }
+        let op = op.clone();
+        self.ask(move |node, _| node.state_size().map_or(Ok(()), |size| size.admit(node.store(), &op))).boxed()
     }
 
     fn changes(&self) -> broadcast::Receiver<Arc<Vec<ProjectedChange>>> {

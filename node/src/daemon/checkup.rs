@@ -115,6 +115,7 @@ pub(super) async fn run(daemon: Arc<Daemon>, data_dir: PathBuf, network: watch::
     tokio::select! {
         () = watch_disks(&data_dir, daemon.volumes.as_ref(), &found) => {}
         _ = super::peer_clocks::run(&daemon, &found) => {}
+        _ = super::capacity::watch(&daemon, &found) => {}
         _ = super::shares::watch(&daemon, &found) => {}
         _ = watch_names(&daemon, &network, &found) => {}
         _ = watch_ports(&daemon, &network, &found) => {}

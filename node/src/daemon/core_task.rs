@@ -63,6 +63,7 @@ pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, mu
     let mut inputs = Vec::with_capacity(INPUTS_AT_ONCE);
     let mut slept = Duration::ZERO;
     loop {
+        shell.handle.set_state_full(node.is_state_full());
         while let Some(effect) = node.poll_effect() {
             carry_out(&shell, &node, &mut held, effect);
         }

@@ -162,6 +162,7 @@ mod tests {
                 site: None,
                 roams: None,
                 trash_days: None,
+                state_limit: None,
                 devices: Default::default(),
                 join: None,
                 discard: false,

@@ -209,7 +209,7 @@ fn read(node: &Node) -> Desired {
     let served = node.served_ingresses().into_iter().map(|(_, name, ingress)| (name, ingress));
     let routing = Routing::with_unchanged(served, &seen.endpoints, &node.unchanged_ingresses());
     let value =
-        |resource, name: &NameIn| node.projection().get(&named(resource, name)).map(|found| found.value.clone());
+        |resource, name: &NameIn| node.projection().get(&named(resource, name)).map(|found| found.value.kept().clone());
     let account: NameIn = (acme::ACCOUNT.0.into(), acme::ACCOUNT.1.into());
     let authority: NameIn = (home::SECRET.0.into(), home::SECRET.1.into());
     let secrets = routing.certificates.iter().map(|wanted| &wanted.secret).chain([&account, &authority]);

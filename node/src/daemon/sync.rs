@@ -99,7 +99,7 @@ impl Daemon {
             let Response::Differences(theirs) = self.call_sync(id, Request::Compare(sums)).await? else {
                 return Err(unexpected());
             };
-            *open = Some(self.ask(move |node, now| node.to_confirm(now, &theirs)).await?);
+            *open = Some(self.ask(move |node, _| node.to_confirm(&theirs)).await?);
         }
         let (open, mut left) = (open.get_or_insert_default(), Vec::new());
         for batch in batches(open) {

@@ -67,6 +67,8 @@ fn config(keys: Keypair, name: &str, epochs: &Epochs) -> NodeConfig {
         keyring: epochs.keyring(),
         tenure: Duration::from_secs(600),
         trash_days: 7,
+        state_limit: None,
+        spill: Some(std::sync::Arc::new(skein_crdt_state::spill::InMemory)),
         injected: None,
     }
 }

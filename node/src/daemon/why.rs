@@ -41,7 +41,7 @@ pub(super) fn why(
     };
     let namespace = if resource.namespaced { namespace } else { "" };
     let object = ApiRef { kind: resource.kind(), namespace: namespace.into(), name: name.into() };
-    let shown = node.projection().get(&object).cloned();
+    let shown = node.projection().get(&object).map(|shown| shown.detached());
     let shown = shown.ok_or_else(|| missing(resource.singular, resource.plural, namespace, name))?;
     let of_account =
         account_of(resource, &shown.value).map(|account| node.explain_consistency(now, namespace, account));

@@ -11,6 +11,8 @@ use std::thread::JoinHandle;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use redb::backends::FileBackend;
 use redb::{ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableError};
+use skein_crdt_state::spill::LARGE_BYTES;
+use skein_crdt_state::store::tables;
 
 use super::wal::{self, Generation, Wal};
 use super::{DiskError, FILE_NAME, LOG_NAME, Rows, open_private};
@@ -54,6 +56,11 @@ pub(super) fn row_key(table: &str, key: &[u8]) -> Vec<u8> {
     [table.as_bytes(), &[0], key].concat()
 }
 
+/// A row's key within its table, if it holds a large external value.
+fn large_value_key<'a>(row_key: &'a [u8], value: &[u8]) -> Option<&'a [u8]> {
+    row_key.strip_prefix(tables::BLOBS.as_bytes())?.strip_prefix(&[0]).filter(|_| value.len() >= LARGE_BYTES)
+}
+
 impl Database {
     pub(super) fn open(dir: &Path) -> Result<Self, DiskError> {
         Database::over(dir, open_redb(dir)?)
@@ -93,7 +100,7 @@ impl Database {
         })
     }
 
-    /// All rows, before the first commit.
+    /// All rows but the large values in redb, before the first commit.
     pub(super) fn rows(&self) -> Result<Rows, redb::Error> {
         let mut rows = BTreeMap::new();
         match self.redb.begin_read()?.open_table(RECORDS) {
@@ -101,7 +108,9 @@ impl Database {
             table => {
                 for row in table?.iter()? {
                     let (key, value) = row?;
-                    rows.insert(key.value().to_vec(), Some(value.value().to_vec()));
+                    if large_value_key(key.value(), value.value()).is_none() {
+                        rows.insert(key.value().to_vec(), Some(value.value().to_vec()));
+                    }
                 }
             }
         }
@@ -111,6 +120,32 @@ impl Database {
             Some((String::from_utf8_lossy(&key[..end]).into_owned(), key[end + 1..].to_vec(), value?))
         };
         Ok(rows.into_iter().filter_map(split).collect())
+    }
+
+    /// Gives `take` the keys and values that [`Rows`] leave out, and reads each only when it is wanted.
+    ///
+    /// # Errors
+    /// When one cannot be read. The result of `take` is then dropped.
+    pub(crate) fn with_large_values<T>(
+        &self,
+        take: impl FnOnce(&mut dyn Iterator<Item = (Vec<u8>, Vec<u8>)>) -> T,
+    ) -> Result<T, DiskError> {
+        let read = || -> Result<T, redb::Error> {
+            let table = match self.redb.begin_read()?.open_table(RECORDS) {
+                Err(TableError::TableDoesNotExist(_)) => return Ok(take(&mut std::iter::empty())),
+                table => table?,
+            };
+            let (first, mut failure) = (row_key(tables::BLOBS, &[]), None);
+            let rows = table.range(&first[..]..)?.map_while(|row| row.map_err(|error| failure = Some(error)).ok());
+            let rows = rows.take_while(|(key, _)| key.value().starts_with(&first));
+            // The log has the later word on its rows.
+            let rows = rows.filter(|(key, _)| !self.logged.contains_key(key.value()));
+            let taken = take(&mut rows.filter_map(|(key, value)| {
+                Some((large_value_key(key.value(), value.value())?.to_vec(), value.value().to_vec()))
+            }));
+            failure.map_or(Ok(taken), |error| Err(error.into()))
+        };
+        read().map_err(|error| DiskError::of(self.log_path.with_file_name(FILE_NAME), &error))
     }
 
     /// Makes updates durable, all or none. With `use_log`, later commits may go to the log; without, redb alone holds everything
@@ -272,6 +307,25 @@ mod tests {
         let mut log = std::fs::read(dir.join(LOG_NAME)).unwrap();
         alter(&mut log);
         std::fs::write(dir.join(LOG_NAME), log).unwrap();
+    }
+
+    #[test]
+    fn each_large_value_is_read_once_and_as_the_log_has_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let value = |key: u8, fill: Option<u8>| -> Updates {
+            [(row_key(tables::BLOBS, &[key]), fill.map(|fill| Arc::from(vec![fill; LARGE_BYTES])))].into()
+        };
+        let mut database = Database::open(dir.path()).unwrap();
+        let other = put(9, Some(vec![9; LARGE_BYTES]));
+        database.commit((1..=3).flat_map(|key| value(key, Some(1))).chain(other).collect(), true).unwrap();
+        database.commit(value(2, Some(2)), true).unwrap();
+        database.commit(value(3, None), true).unwrap();
+        drop(database);
+        let database = Database::open(dir.path()).unwrap();
+        let rows: Vec<_> = database.rows().unwrap().into_iter().map(|(_, key, value)| (key[0], value[0])).collect();
+        assert_eq!(rows, [(2, 2), (9, 9)]);
+        let large = database.with_large_values(|all| Vec::from_iter(all.map(|(key, value)| (key, value[0])))).unwrap();
+        assert_eq!(large, [(vec![1], 1)]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod accounts;
 mod admission;
 mod backups;
+mod capacity;
 mod checkup;
 mod custom;
 mod disks;

@@ -272,6 +272,8 @@ pub fn config(number: usize) -> NodeConfig {
         keyring: keyring(),
         tenure: Duration::from_secs(600),
         trash_days: 7,
+        state_limit: None,
+        spill: Some(std::sync::Arc::new(skein_crdt_state::spill::InMemory)),
         injected: None,
     }
 }

@@ -10,7 +10,7 @@ use clap::{Parser, Subcommand};
 use skein_tests::daemon;
 use skein_tests::failure::{Failure, Outcome};
 use skein_tests::measure::{
-    age, copy, duel, exec, first_hour, idle, images, ingress, network, requests, soak, volumes, writes,
+    age, copy, duel, exec, first_hour, idle, images, ingress, memory, network, requests, soak, volumes, writes,
 };
 
 /// Measures skein on hosts and engines of this machine, beside what people would pick instead (needs root).
@@ -55,6 +55,8 @@ enum Verb {
     Exec,
     /// 2 GB and 100 000 files through `compose migrate` and `volume convert`, beside `cp -a` and `sync`
     Copy,
+    /// The memory that objects take, beside their size; fails unless a node with 512 MB serves 1 GB of them
+    Memory,
     /// The Ingress proxy beside nginx, with and without TLS
     Ingress {
         /// How many times each side runs
@@ -158,6 +160,7 @@ fn measure(args: Args) -> Outcome<()> {
             print(&age::run(percent.into())?);
             Ok(())
         }
+        Verb::Memory => memory::run().map(|text| print(&text)),
         Verb::Exec => exec::run().map(|text| print(&text)),
         Verb::Copy => copy::run().map(|text| print(&text)),
         Verb::Images => images::run().map(|text| print(&text)),

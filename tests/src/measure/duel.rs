@@ -3,6 +3,7 @@
 //! both in `round`.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use self::round::Metric;
 use self::skein::Skein;
@@ -98,6 +99,8 @@ pub trait Orchestrator: Sync + Sized {
 #[derive(Debug, Default)]
 pub struct Results {
     sides: BTreeMap<&'static str, BTreeMap<Metric, Figures>>,
+    /// The figures of each of skein's runs, and where its logs are.
+    runs: Vec<(BTreeMap<Metric, f64>, PathBuf)>,
 }
 
 /// Runs both in turn, so many times.
@@ -117,6 +120,7 @@ pub fn run(runs: usize) -> Outcome<Results> {
             lab = results.side::<Swarm>(lab, number)?;
         }
     }
+    results.keep_logs_of_outliers()?;
     Ok(results)
 }
 
@@ -124,10 +128,32 @@ impl Results {
     fn side<O: Orchestrator>(&mut self, lab: Lab, number: usize) -> Outcome<Lab> {
         say(&format!("-- run {number}: {}", O::NAME));
         let side = O::form(lab)?;
-        for (metric, figure) in round::play(&side)? {
-            self.sides.entry(O::NAME).or_default().entry(metric).or_default().add(figure);
+        let figures = round::play(&side)?;
+        for (metric, figure) in &figures {
+            self.sides.entry(O::NAME).or_default().entry(*metric).or_default().add(*figure);
+        }
+        if O::NAME == Skein::NAME {
+            let folder = std::env::temp_dir().join(format!("skein-measure-{}-run-{number}", std::process::id()));
+            copy_logs(side.lab(), &folder)?;
+            self.runs.push((figures, folder));
         }
         side.dissolve()
+    }
+
+    /// Which runs were slow is known only after the last.
+    fn keep_logs_of_outliers(&self) -> Outcome<()> {
+        for (figures, folder) in &self.runs {
+            let is_slow = |(metric, time): &(&Metric, &f64)| {
+                metric.is_a_time() && self.figures(Skein::NAME, **metric).is_outlier(**time)
+            };
+            match figures.iter().find(is_slow) {
+                Some((metric, time)) => {
+                    say(&format!("{}: {} in one run; see {}", metric.label(), short(*time), folder.display()));
+                }
+                None => std::fs::remove_dir_all(folder)?,
+            }
+        }
+        Ok(())
     }
 
     /// A table: median, range and ratio of each metric.
@@ -161,6 +187,20 @@ impl Results {
     fn figures(&self, side: &str, metric: Metric) -> Figures {
         self.sides.get(side).and_then(|figures| figures.get(&metric)).cloned().unwrap_or_default()
     }
+}
+
+/// Copies the logs of the hosts' daemons and engines.
+fn copy_logs(lab: &Lab, folder: &Path) -> Outcome<()> {
+    std::fs::create_dir_all(folder)?;
+    for host in lab.hosts() {
+        for entry in std::fs::read_dir(&host.directory)? {
+            let entry = entry?;
+            if entry.path().extension().is_some_and(|extension| extension == "log") {
+                std::fs::copy(entry.path(), folder.join(format!("{}-{}", host.name, entry.file_name().display())))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The host of a name such as `h3`.

@@ -38,6 +38,11 @@ impl Figures {
         self.0.last().copied().unwrap_or(f64::NAN)
     }
 
+    /// Whether a time is three times the median or more, and so worth a look at the logs.
+    pub fn is_outlier(&self, time: f64) -> bool {
+        time >= 3.0 * self.median() && time > 0.0
+    }
+
     /// The one that `percent` of all are below. NaN of none.
     pub fn at(&self, percent: usize) -> f64 {
         let last = self.0.len().saturating_sub(1);
@@ -114,6 +119,12 @@ mod tests {
         let figures: Figures = [3.0, 1.0, 2.0].into_iter().collect();
         assert_eq!([figures.least(), figures.median(), figures.greatest()], [1.0, 2.0, 3.0]);
         assert!(Figures::default().median().is_nan());
+    }
+
+    #[test]
+    fn a_run_of_three_times_the_median_is_an_outlier() {
+        let figures: Figures = [2.0, 2.1, 75.0].into_iter().collect();
+        assert_eq!([2.1, 6.2, 75.0].map(|time| figures.is_outlier(time)), [false, false, true]);
     }
 
     #[test]

@@ -109,11 +109,12 @@ fn writes(skein: &Skein, etcd: &Etcd, plan: Plan) -> Outcome<String> {
         for side in [(Skein::NAME, &ours), (Etcd::NAME, &other)] {
             say(&format!("   {clients} clients, {}: {} a second", side.0, short(side.1.rates.median())));
         }
+        let rate = |side: &Side| format!("{} ({})", short(side.rates.median()), short(side.rates.least()));
         let times = |side: &Side| format!("{} / {}", short(side.took_ms.median()), short(side.took_ms.at(99)));
         rows.push(vec![
             clients.to_string(),
-            short(ours.rates.median()),
-            short(other.rates.median()),
+            rate(&ours),
+            rate(&other),
             format!("{:.2} ×", ours.rates.median() / other.rates.median()),
             times(&ours),
             times(&other),
@@ -124,7 +125,7 @@ fn writes(skein: &Skein, etcd: &Etcd, plan: Plan) -> Outcome<String> {
     }
     let titles = [
         "clients",
-        "skein, a second",
+        "skein, a second (slowest round)",
         "etcd, a second",
         "ratio",
         "skein ms, p50 / p99",

@@ -68,6 +68,15 @@ class Figures:
     def median(self, row: str) -> float:
         return statistics.median(self.rows[row])
 
+    def cell(self, row: str) -> str:
+        """The median, and the slowest round if there were several."""
+        slowest = min(self.rows[row]) if row in RATES else max(self.rows[row])
+        return f"{short(self.median(row))} ({short(slowest)})" if len(self.rows[row]) > 1 else short(slowest)
+
+    def outliers(self) -> list[str]:
+        """The rows in which a round took three times the median."""
+        return [row for row, figures in self.rows.items() if row not in RATES and max(figures) >= 3 * self.median(row) > 0]
+
 
 def floor(engines: Engines, plan: Plan) -> Figures:
     """One container for each pod, until its process has started: no scheduler, sandbox, probe or status."""
@@ -179,19 +188,21 @@ def requests(cluster: Cluster, plan: Plan, figures: Figures) -> None:
 def measure(side: str, cluster: Cluster, plan: Plan) -> Figures:
     figures = Figures(side)
     pods(cluster, plan, figures)
+    if slow := figures.outliers():
+        say(f"   {side}: a round took three times the median of {'; '.join(slow)}. The logs are in {cluster.hosts.keep_logs()}")
     requests(cluster, plan, figures)
     return figures
 
 
 def report(ours: Figures, theirs: Figures, least: Figures) -> str:
-    rows = [["", "skein", "Kubernetes", "Docker alone", "Times better", "Goal", "skein / Docker"]]
+    rows = [["Median (slowest round)", "skein", "Kubernetes", "Docker alone", "Times better", "Goal", "skein / Docker"]]
     for row in ours.rows:
         own, other = ours.median(row), theirs.median(row)
         more, less = (own, other) if row in RATES else (other, own)
         better = more / less if less > 0 else float("inf")
         goal = f"{GOALS[row]}{'' if better >= GOALS[row] else ', missed'}" if row in GOALS else ""
         alone, above = (short(least.median(row)), f"{own / least.median(row):.2f}") if row in least.rows else ("", "")
-        rows.append([row, short(own), short(other), alone, f"{better:.2f}", goal, above])
+        rows.append([row, ours.cell(row), theirs.cell(row), alone, f"{better:.2f}", goal, above])
     return f"{table(rows)}\n\nDocker alone, {BARE}: {short(least.median(BARE))}"
 
 

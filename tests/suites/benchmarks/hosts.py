@@ -80,6 +80,14 @@ class Hosts:
         self.started.append(process)
         return process
 
+    def keep_logs(self) -> Path:
+        """Copies all hosts' logs to a folder that outlasts them."""
+        folder = Path(tempfile.mkdtemp(prefix="skein-slow-round-", dir="/var/tmp"))
+        for host in self.numbers:
+            for log in self.directory(host).glob("*.log"):
+                shutil.copy(log, folder / f"{host}-{log.name}")
+        return folder
+
     def pids(self) -> list[int]:
         """All that runs in the hosts' networks: servers, their helpers and shims, but no container."""
         return [int(pid) for host in self.numbers for pid in self.run("ip", "netns", "pids", self.name(host)).split()]

@@ -199,7 +199,8 @@ def compare(program: Path, name: str) -> list[list[str]]:
     for row in usual:
         ratio = large[row] / usual[row]
         verdict = f"{ratio:.1f}{', missed' if ratio > FACTOR else ''}"
-        rows.append([f"{sizes[0]:,} and {sizes[1]:,} {name}", row, short(1000 * usual[row]), short(1000 * large[row]), verdict])
+        cells = [f"{short(1000 * statistics.median(side[row]))} (slowest {short(1000 * max(side[row]))})" for side in took]
+        rows.append([f"{sizes[0]:,} and {sizes[1]:,} {name}", row, *cells, verdict])
     say(table([TITLES, *rows]))
     return rows
 

@@ -16,10 +16,10 @@ use super::{Attributes, Convert, Operation, Version, is_needed, warn, write_opti
 use crate::answer::Versioned;
 use crate::backend::{ApiRef, Rendered};
 use crate::dial::text;
-use crate::query::decode_part;
 use crate::routes::{ApiRequest, Target};
 use crate::shell::{Call, Shell};
 use crate::write::preview;
+use skein_kube::query::decode_part;
 
 /// One request that webhooks or policies may be asked about.
 struct Gate<'a> {

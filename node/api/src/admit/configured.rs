@@ -80,7 +80,7 @@ async fn compile(backend: &dyn Backend) -> Result<Configured, Stopped> {
             policies.push((Policy::of(&policy.value), its));
         }
     }
-    let api_services = api_services.iter().map(|one| one.value.clone()).filter(|one| is_active(one)).collect();
+    let api_services = api_services.iter().map(|one| one.value.load()).filter(|one| is_active(one)).collect();
     Ok(Configured { mutating, validating, policies, api_services })
 }
 

@@ -65,7 +65,9 @@ pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
         // A change of status makes no new template.
         let matters = |change: &ProjectedChange| {
             let is_written = |new: &&Arc<Rendered>| change.old.as_ref().is_none_or(|old| old.heads != new.heads);
-            change.new.as_ref().filter(is_written).is_some_and(|new| awaits_admission(&new.value))
+            let new = change.new.as_ref().filter(is_written);
+            // No workload is deferred.
+            new.is_some_and(|new| new.value.source().is_none() && awaits_admission(&new.value))
         };
         while let Ok(are_left) = admit_merged(&shell).await {
             if are_left {

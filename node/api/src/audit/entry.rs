@@ -12,8 +12,8 @@ use skein_kube::time::rfc3339_micro;
 
 use super::super::access::Caller;
 use super::super::paths;
-use super::super::query::Query;
 use super::super::shell::{Origin, now_ms};
+use skein_kube::query::Query;
 
 /// The longest path and user agent that are kept, in characters.
 const TEXT_LIMIT: usize = 512;

@@ -47,7 +47,7 @@ async fn read(shell: &Shell) -> Result<Definitions, Stopped> {
     for object in stored {
         let name = object.value["metadata"]["name"].as_str().unwrap_or("").to_owned();
         let before = previous.remove(&name);
-        if let Some(same) = before.clone().filter(|it| Arc::ptr_eq(it.definition.source(), &object.value)) {
+        if let Some(same) = before.clone().filter(|it| Arc::ptr_eq(it.definition.source(), object.value.kept())) {
             now.sources.insert(name, same);
             continue;
         }
@@ -60,7 +60,7 @@ async fn read(shell: &Shell) -> Result<Definitions, Stopped> {
                 CancellationToken::new()
             }
         };
-        match Definition::parse(object.value.clone()) {
+        match Definition::parse(object.value.load()) {
             Ok(mut definition) => {
                 definition.created_ms = object.created_ms().unwrap_or(definition.created_ms);
                 let converter = definition.webhook.as_ref().map(|hook| Client::new(hook.client_config.clone()));

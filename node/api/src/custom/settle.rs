@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep};
 use super::{Request, View, catalog};
 use crate::answer::refused_otherwise;
 use crate::backend::ApiRef;
-use crate::query::Query;
 use crate::routes::ApiRequest;
 use crate::shell::{Call, Shell};
 use crate::write;
+use skein_kube::query::Query;
 
 /// The field manager of a settlement.
 const MANAGER: &str = "skein";

@@ -45,6 +45,11 @@ pub async fn with_notes<T>(notes: Vec<Edit>, work: impl Future<Output = T>) -> T
     NOTES.scope(notes, work).await
 }
 
+/// Whether this task carries out an undo.
+pub(crate) fn is_restoring() -> bool {
+    RESTORING.try_with(|_| ()).is_ok()
+}
+
 /// Makes a write one of a user, and of that user's operation.
 pub fn sign(shell: &Shell, author: &Author, request: &mut WriteRequest) {
     let Author { user, agent, session } = author;

@@ -10,8 +10,8 @@ use skein_kube::status::Status;
 use skein_values::volumes::{FillRequest, VolumeUse};
 
 use crate::backend::ApiRef;
-use crate::query::Query;
 use crate::shell::{Call, Origin, Shell};
+use skein_kube::query::Query;
 
 /// The claims that the caller may read, of one `namespace` and `name` if those are given.
 pub(super) async fn list(shell: &Arc<Shell>, call: &Call, query: &Query) -> Result<List<VolumeUse>, Status> {

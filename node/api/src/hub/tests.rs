@@ -21,7 +21,14 @@ fn pods() -> Kind {
 fn rendered(stamp: u64) -> Arc<Rendered> {
     let value = Arc::new(json!({"metadata": {"name": "x", "generation": stamp}}));
     let managers = skein_model::rendered::Managers::default();
-    Arc::new(Rendered { value, key: None, heads: vec![WriteId([stamp as u8; 32])], stamp, filled: None, managers })
+    Arc::new(Rendered {
+        value: value.into(),
+        key: None,
+        heads: vec![WriteId([stamp as u8; 32])],
+        stamp,
+        filled: None,
+        managers,
+    })
 }
 
 fn change(namespace: &str, old: Option<u64>, new: Option<u64>) -> ProjectedChange {
@@ -41,7 +48,7 @@ fn older_changes_are_packed_and_read_the_same() {
     assert_eq!(backlog.iter().filter(|entry| matches!(entry.new, Some(Snapshot::Packed(_)))).count(), 99 - PARSED);
     for (entry, stamp) in backlog.iter().zip(101..) {
         let values = [&entry.old, &entry.new].map(|it| it.as_ref().unwrap().value());
-        assert_eq!(values, [stamp - 1, stamp].map(|it| rendered(it).value.clone()));
+        assert_eq!(values, [stamp - 1, stamp].map(|it| rendered(it).value.load()));
         assert_eq!(hub.heads_at(&entry.object, stamp).unwrap(), rendered(stamp).heads);
     }
 }
@@ -65,7 +72,7 @@ fn a_version_is_kept_once_however_many_changes_come_before_the_next() {
 fn large_objects_shorten_the_log() {
     let (hub, value) = (hub(), Arc::new(json!("x".repeat(LOG_BYTES_LIMIT / 8))));
     for stamp in 101..130 {
-        let new = Some(Arc::new(Rendered { value: value.clone(), ..(*rendered(stamp)).clone() }));
+        let new = Some(Arc::new(Rendered { value: value.clone().into(), ..(*rendered(stamp)).clone() }));
         hub.append(&[ProjectedChange { new, ..change("a", None, None) }]);
     }
     assert_eq!(hub.lock().log.len(), PARSED + 7);

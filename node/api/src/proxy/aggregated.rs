@@ -35,8 +35,8 @@ use crate::admit::configured::{self, is_built_in};
 use crate::answer::Answer;
 use crate::backend::Stopped;
 use crate::dial::{self, ServicePort, Unanswered, text};
-use crate::query::{Query, decode_part};
 use crate::shell::{Call, Origin, Shell, now_ms};
+use skein_kube::query::{Query, decode_part};
 
 /// How often each server is asked for its resources, and how long it may take.
 const PROBE_EVERY: Duration = Duration::from_secs(10);

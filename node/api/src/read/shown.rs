@@ -78,9 +78,8 @@ impl Shown {
         objects.iter().try_for_each(|object| view.check_present(&object.value))?;
         let mut values: Vec<Value> = objects.iter().map(|object| (*object.value).clone()).collect();
         view.show_all(shell, &mut values).await?;
-        let with = |(object, value): (&Arc<Rendered>, Value)| {
-            Arc::new(Rendered { value: Arc::new(value), ..(**object).clone() })
-        };
+        let with =
+            |(object, value): (&Arc<Rendered>, Value)| Arc::new(Rendered { value: value.into(), ..(**object).clone() });
         Ok(objects.iter().zip(values).map(with).collect())
     }
 
@@ -144,6 +143,11 @@ impl Selector {
                 Fields::BuiltIn(fields) => fields.matches(object),
                 Fields::Custom(view, _) => view.has(object),
             }
+    }
+
+    /// The same without reading large values, and without rendering a deferred object unless there is something to compare.
+    pub(super) fn may_select_rendered(&self, object: &Rendered) -> bool {
+        (object.value.source().is_some() && self.is_empty()) || self.may_select(&object.value.outline())
     }
 
     pub(super) fn selects(&self, object: &Value) -> bool {

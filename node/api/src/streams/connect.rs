@@ -11,8 +11,8 @@ use super::request::{SessionRequest, Wanted};
 use super::session::{self, Session};
 use super::{Peers, session_request};
 use crate::logs;
-use crate::query::Query;
 use crate::shell::Shell;
+use skein_kube::query::Query;
 
 /// The session ends when the connection is dropped or shut down.
 ///

@@ -13,8 +13,8 @@ use crate::access;
 use crate::answer::{Answer, json_answer};
 use crate::backend::ApiRef;
 use crate::logs::id_of_node;
-use crate::query::Query;
 use crate::shell::{Call, Shell};
+use skein_kube::query::Query;
 
 /// What is graphed.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -69,7 +69,7 @@ pub(super) async fn update(
     edits.extend(notes);
     if dry_run && let Some((_, authored)) = shell.backend.authored(target.object.clone()).await? {
         edits.iter_mut().for_each(|edit| drop(edit.value.take_if(|value| *value == Scalar::Null)));
-        preview::set_managers(asked, &PODS, Arc::make_mut(&mut changed.value), authored, (&edits, operation));
+        preview::set_managers(asked, &PODS, changed.value.make_mut(), authored, (&edits, operation));
     }
     if dry_run || is_unchanged {
         return Ok(After { object: changed, warnings });
@@ -139,7 +139,7 @@ fn with_metadata(pod: &Rendered, metadata: &Value) -> Rendered {
             shown.extend(metadata.get(field).map(|value| (field.to_owned(), value.clone())));
         }
     }
-    Rendered { value: Arc::new(value), ..pod.clone() }
+    Rendered { value: value.into(), ..pod.clone() }
 }
 
 fn controller(metadata: &Value) -> Option<&Value> {

@@ -1,7 +1,5 @@
 //! Objects as they would be shown after a write. Dry runs answer with them, and webhooks and policies judge them.
 
-use std::sync::Arc;
-
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, Operation};
 use skein_kube::admission::storable;
@@ -85,7 +83,7 @@ pub(crate) fn updated(resource: &Resource, current: &Rendered, mut object: Value
         }
     }
     add_derived(resource.stored_kind, &mut object);
-    Rendered { value: Arc::new(object), ..current.clone() }
+    Rendered { value: object.into(), ..current.clone() }
 }
 
 /// An object whose deletion waits for finalizers.
@@ -98,7 +96,7 @@ pub(crate) fn marked(current: &Rendered, finalizers: &[String], grace_s: u32) ->
     metadata["deletionTimestamp"] = json!(rfc3339(now_ms() + u64::from(grace_s) * 1000));
     metadata["deletionGracePeriodSeconds"] = json!(grace_s);
     metadata["finalizers"] = json!(finalizers);
-    Rendered { value: Arc::new(value), ..current.clone() }
+    Rendered { value: value.into(), ..current.clone() }
 }
 
 fn add_derived(kind: &str, object: &mut Value) {

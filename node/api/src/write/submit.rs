@@ -42,6 +42,10 @@ pub(crate) async fn submit(
     op: WriteOp,
     operation: Operation,
 ) -> Result<Result<WriteReply, WriteError>, Status> {
+    if !crate::history::is_restoring() && !crate::admit::is_own(asked.call) && !asked.call.path().ends_with("/status") {
+        let admitted = shell.backend.admit_size(&op).await?;
+        admitted.map_err(|full| Status::new(507, "InsufficientStorage", full.to_string()))?;
+    }
     let mut request = WriteRequest {
         op,
         durability: durability(asked.call)?,

@@ -103,7 +103,7 @@ pub async fn update(
     edits.extend(notes.into_iter().filter(|note| !changed.contains(&note.path)));
     if let Some(mut object) = foreseen.clone().filter(|_| dry_run) {
         if let Some((_, authored)) = shell.backend.authored(target.object.clone()).await? {
-            preview::set_managers(asked, resource, Arc::make_mut(&mut object.value), authored, (&edits, operation));
+            preview::set_managers(asked, resource, object.value.make_mut(), authored, (&edits, operation));
         }
         return Ok(After { object, warnings });
     }

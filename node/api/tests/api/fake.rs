@@ -20,7 +20,7 @@ use skein_api::stream_kind::StreamKind;
 use skein_api::streams::node_side::SessionServer;
 use skein_api::usage::peers;
 use skein_crdt_state::layout::{changes, unflatten};
-use skein_crdt_state::{Edit, Hlc, Kind, Layout, Leaf, LeafPath, Message, NameKey, ObjectKey, WriteId};
+use skein_crdt_state::{Edit, Hlc, Kind, Layout, Leaf, LeafPath, Message, NameKey, ObjectKey, Register, WriteId};
 use skein_gossip::NodeId;
 use skein_kube::time::rfc3339;
 use skein_model::network::subnet::ClusterRange;
@@ -146,7 +146,7 @@ impl Fake {
         let mut value = (*old.value).clone();
         value["status"] = status.clone();
         value["metadata"]["resourceVersion"] = json!(stamp.to_string());
-        stored.rendered = Arc::new(Rendered { value: Arc::new(value), stamp, ..(*old).clone() });
+        stored.rendered = Arc::new(Rendered { value: value.into(), stamp, ..(*old).clone() });
         let new = Some(stored.rendered.clone());
         let change = ProjectedChange { object: object.clone(), old: Some(old), new };
         let _ = self.changes.send(Arc::new(vec![change]));
@@ -329,7 +329,8 @@ impl Inner {
         for edit in edits {
             match edit.value.clone() {
                 Some(value) => {
-                    let leaf = Leaf { value, stamp: Hlc(stamp), author: ME, write, counter: 1, others: Vec::new() };
+                    let (stamp, others) = (Hlc(stamp), Vec::new());
+                    let leaf = Leaf::from(Register { value, stamp, author: ME, write, counter: 1, others });
                     leaves.insert(edit.path.clone(), leaf);
                 }
                 None => {
@@ -340,7 +341,7 @@ impl Inner {
         let touches_spec = edits.iter().any(|edit| edit.path.starts_with("spec"));
         let generation = generation + u64::from(touches_spec);
         let value = render(key, &leaves, stamp, generation);
-        let (value, key_of) = (Arc::new(value), Some(key.clone()));
+        let (value, key_of) = (value.into(), Some(key.clone()));
         let managers = self.managers(key, &leaves);
         let rendered = Arc::new(Rendered { value, key: key_of, heads: vec![write], stamp, filled: None, managers });
         Stored { key: key.clone(), leaves, rendered, generation }

@@ -1,9 +1,11 @@
 //! The settings that a node starts with.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skein_crdt_state::keyring::Keyring;
+use skein_crdt_state::spill::Spill;
 use skein_crdt_state::{ClusterId, Layout, MergeCache};
 use skein_gossip::{Keypair, injected};
 
@@ -49,6 +51,10 @@ pub struct NodeConfig {
     pub tenure: Duration,
     /// For how many days deleted objects are kept.
     pub trash_days: u32,
+    /// The most bytes of [state](skein_model::state_limit) that clients may add to here. `None`: the default.
+    pub state_limit: Option<u64>,
+    /// Where large values are kept. `None`: in the store.
+    pub spill: Option<Arc<dyn Spill>>,
     /// The injected bug, in builds that support them.
     pub injected: Option<injected::Bug>,
 }

@@ -17,6 +17,9 @@ use super::{Effect, Node, Wait, meta};
 /// The retry delay after a failed write.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
+/// With more bytes on their way to the disk, large frames of state are dropped. A slow disk would otherwise fill the memory.
+const MAX_BACKLOG_BYTES: usize = 32 << 20;
+
 /// A run's first batch, which holds its boot number.
 const FIRST_BATCH: u64 = 1;
 
@@ -72,6 +75,13 @@ impl Outbox {
     /// The current disk error, if any.
     pub(crate) fn refusal(&self) -> Option<&str> {
         self.refusal.as_ref().map(|refusal| refusal.reason.as_str())
+    }
+
+    /// Whether more than [`MAX_BACKLOG_BYTES`] are on their way to a disk that takes writes.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        let records = self.under_way.iter().flat_map(|(_, records)| records.iter()).chain(&self.waiting);
+        let bytes: usize = records.filter_map(|record| record.value.as_ref()).map(|value| value.len()).sum();
+        self.refusal.is_none() && bytes > MAX_BACKLOG_BYTES
     }
 
     /// Whether nothing waits to be put into the next batch.
@@ -320,6 +330,18 @@ mod tests {
         assert_eq!(outbox.refusal(), None);
         outbox.add([record("e", "1")]);
         assert_eq!(batch(outbox.next()), Some((5, vec!["d=1".into(), "e=1".into()], false)));
+    }
+
+    #[test]
+    fn a_slow_disk_is_backlogged_until_it_has_written_enough() {
+        let mut outbox = Outbox::default();
+        for (key, is_backlogged) in [("a", false), ("b", true)] {
+            outbox.add([record(key, &"x".repeat(MAX_BACKLOG_BYTES * 2 / 3))]);
+            assert!(outbox.next().is_some());
+            assert_eq!(outbox.is_backlogged(), is_backlogged);
+        }
+        outbox.written(1);
+        assert!(!outbox.is_backlogged());
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub(super) fn config(n: u16) -> NodeConfig {
         keyring: Keyring::new(EpochId([1; 16]), DataKey::new([1; 32])),
         tenure: Duration::from_secs(600),
         trash_days: 7,
+        state_limit: None,
+        spill: Some(std::sync::Arc::new(skein_crdt_state::spill::InMemory)),
         injected: None,
     }
 }

@@ -13,6 +13,7 @@
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar, Store};
 use skein_gossip::{NodeId, Now};
 use skein_model::release::{FOURTH_RELEASE, SECOND_RELEASE};
+use skein_model::state_limit::{StateSize, default_limit};
 use skein_model::status::{Event, NodeStatus};
 
 use super::Node;
@@ -27,6 +28,8 @@ const FORMAT_2: u32 = 2;
 pub(super) const KIND: &str = "Release.skein.dev";
 const NAME: &str = "cluster";
 const LEAF: &str = "spec.speaks";
+/// How many bytes the state held when the fourth release was agreed.
+const STATE_BYTES_LEAF: &str = "spec.stateBytes";
 /// How long the others wait for a member that does not come back, in milliseconds. It is told to upgrade if it does.
 const WAITS_MS: u64 = 7 * 24 * 3600 * 1000;
 
@@ -35,6 +38,25 @@ impl Node {
     #[must_use]
     pub fn release(&self) -> u32 {
         agreed(&self.store)
+    }
+
+    /// The state's size and its limit here. `None`: it has no limit yet.
+    #[must_use]
+    pub fn state_size(&self) -> Option<StateSize> {
+        let by_default = || {
+            let object = self.store.object(&self.store.current_incarnation(&name())?)?;
+            let at_upgrade = object.get(STATE_BYTES_LEAF).and_then(Scalar::as_int).unwrap_or(0);
+            (self.release() >= FOURTH_RELEASE).then(|| default_limit(at_upgrade.unsigned_abs()))
+        };
+        Some(StateSize { used: self.store.field_bytes() as u64, limit: self.config.state_limit.or_else(by_default)? })
+    }
+
+    /// Whether the state has reached its limit here.
+    #[must_use]
+    pub fn is_state_full(&self) -> bool {
+        // No default is lower, so most nodes need not look it up.
+        self.store.field_bytes() as u64 >= self.config.state_limit.unwrap_or(default_limit(0))
+            && self.state_size().is_some_and(StateSize::is_full)
     }
 
     /// When a release was agreed, in Unix milliseconds. It means nothing before that.
@@ -69,7 +91,10 @@ impl Node {
     fn raise_release(&mut self, now: Now, to: u32) {
         let note =
             |release: u32| Edit::set(&since_leaf(release), Scalar::Int(self.release_since_ms(release).cast_signed()));
-        let edits: Vec<Edit> = (SECOND_RELEASE..=self.release()).map(note).chain([edit(to)]).collect();
+        let mut edits: Vec<Edit> = (SECOND_RELEASE..=self.release()).map(note).chain([edit(to)]).collect();
+        if self.release() < FOURTH_RELEASE && to >= FOURTH_RELEASE {
+            edits.push(Edit::set(STATE_BYTES_LEAF, Scalar::Int((self.store.field_bytes() as u64).cast_signed())));
+        }
         let key = self.store.next_incarnation(&name());
         let envelopes = self.edit_own(now, &key, &edits, "controller\tsystem:leader");
         self.push(&envelopes);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skein_agent as agent;
 use skein_crdt_state::StoreChange;
+use skein_crdt_state::exchange::Exchange;
 use skein_crdt_state::store::is_proposal_record;
 use skein_election::{self as election, Input as ToElection};
 use skein_gossip::injected::{self, Bug};
@@ -20,7 +21,7 @@ use super::departure::Departure;
 use super::durability::Pending;
 use super::network::may_affect_plan;
 use super::spread::DIRECT;
-use super::{Effect, Frame, Input, Node, Wait};
+use super::{Effect, Frame, Input, MAX_CONTROL_BYTES, Node, Wait};
 use crate::project::Sources;
 
 /// How long arrivals are batched in a large cluster.
@@ -159,6 +160,9 @@ impl Node {
                 }
                 self.election.handle(now, ToElection::Frame { from, bytes });
             }
+            // Anti-entropy brings it again.
+            Frame::Exchange(Exchange::Give { .. }) | Frame::Push { .. }
+                if bytes.len() > MAX_CONTROL_BYTES && self.outbox.is_backlogged() => {}
             Frame::Exchange(message) => self.exchange(now, from, message),
             Frame::Push { envelopes, token, pass_to } => self.pushed(now, from, &envelopes, token, &pass_to),
             Frame::Stored { token } => self.stored(now, from, token),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IteratorRandom;
-use skein_crdt_state::exchange::Exchange;
+use skein_crdt_state::exchange::{Exchange, MAX_ANSWER_VALUE_BYTES, Table};
 use skein_crdt_state::{Envelope, Store};
 use skein_gossip::{Instant, NodeId, Now};
 
@@ -31,6 +31,15 @@ const REPORT_PAUSE_PER_MEMBER: Duration = Duration::from_micros(500);
 pub(crate) struct UnpushedReports {
     waiting: BTreeMap<String, Arc<Envelope>>,
     pushed_at: Option<Instant>,
+}
+
+/// The progress of fetching more external values than one answer holds.
+#[derive(Debug, Default)]
+pub(crate) struct BulkSync {
+    /// The bytes of values that have come since the last request.
+    received: usize,
+    /// How many items the store had then.
+    items: usize,
 }
 
 /// A relay target's id prefix. A collision costs one extra frame.
@@ -69,11 +78,29 @@ impl Node {
             let members = self.store.members().active().iter().filter(|member| **member != from);
             self.departure.note_known_elsewhere(members.copied());
         }
+        if let Exchange::Give { envelopes, answer: true } = &message {
+            self.bulk_sync.received += envelopes.iter().map(|envelope| envelope.value_bytes()).sum::<usize>();
+        }
         let outcome = self.store.exchange(now, message);
+        self.continue_bulk_sync(from);
         self.catch_up_by(now, from, heard, &outcome);
         sender!(self).note_offence(from, outcome.refused);
         for reply in outcome.replies {
             self.send(from, &Frame::Exchange(reply), None);
+        }
+    }
+
+    /// Requests more after a full answer, so that values come as fast as this node takes them. Not if that answer brought nothing new,
+    /// since the next would be the same.
+    fn continue_bulk_sync(&mut self, peer: NodeId) {
+        if self.bulk_sync.received < MAX_ANSWER_VALUE_BYTES {
+            return;
+        }
+        let items = self.store.wanted().len();
+        let before = std::mem::replace(&mut self.bulk_sync, BulkSync { received: 0, items });
+        if items > before.items {
+            let sums = self.store.wanted().sums().to_vec();
+            self.send(peer, &Frame::Exchange(Exchange::Buckets { table: Table::Wanted, sums }), None);
         }
     }
 

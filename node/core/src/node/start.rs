@@ -50,7 +50,12 @@ pub enum StartError {
 
 pub(super) type Row = (String, Vec<u8>, Vec<u8>);
 
-pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(Node, Vec<Damaged>), StartError> {
+pub(super) fn start(
+    config: NodeConfig,
+    now: Now,
+    records: Vec<Row>,
+    large_values: &mut dyn Iterator<Item = (Vec<u8>, Vec<u8>)>,
+) -> Result<(Node, Vec<Damaged>), StartError> {
     check_name(&config.name).map_err(|error| StartError::Name(error.to_string()))?;
     let (meta, state_rows): (Vec<Row>, Vec<Row>) = records.into_iter().partition(|(table, _, _)| table == META);
     let (trash, state_rows): (Vec<Row>, Vec<Row>) =
@@ -66,7 +71,10 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
         keyring: config.keyring.clone(),
     };
     let mut store = Store::new(identity, config.merge_cache.clone());
-    let mut damaged = store.restore(now, state_rows);
+    if let Some(spill) = &config.spill {
+        store.set_spill(spill.clone());
+    }
+    let mut damaged = store.restore_with(now, state_rows, large_values);
     let mut vote = meta.vote()?;
     store.set_lost_changes_term(vote.term);
     // No other node can have seen a sole member's vote. A founder that knows no members has lost its disk.
@@ -171,6 +179,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         known_members: BTreeSet::new(),
         reports: super::spread::UnpushedReports::default(),
         link_exchanges: 0,
+        bulk_sync: super::spread::BulkSync::default(),
         introductions: super::introduction::Introductions::default(),
         outdated: BTreeSet::new(),
         clone_reported_at: None,

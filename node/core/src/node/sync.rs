@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use skein_crdt_state::Envelope;
 use skein_crdt_state::digest::Item;
-use skein_crdt_state::exchange::{Exchange, MAX_ITEMS};
 use skein_gossip::{NodeId, Now};
 
 use super::Node;
@@ -33,8 +32,8 @@ impl Node {
     }
 
     /// The messages that a peer with these differences must confirm.
-    pub fn to_confirm(&mut self, now: Now, theirs: &Differences) -> Vec<Arc<Envelope>> {
-        let (mut envelopes, mut others) = (Vec::new(), Vec::new());
+    pub fn to_confirm(&self, theirs: &Differences) -> Vec<Arc<Envelope>> {
+        let mut envelopes = Vec::new();
         for (at, items) in theirs {
             for (item, version) in self.store.wanted().bucket(*at) {
                 match item {
@@ -45,15 +44,7 @@ impl Node {
                         let heads = object.heads().iter().filter_map(|head| object.changes().get(head));
                         envelopes.extend(heads.map(|change| change.envelope.clone()));
                     }
-                    other => others.push(other.clone()),
-                }
-            }
-        }
-        for items in others.chunks(MAX_ITEMS) {
-            let want = Exchange::Want { objects: Vec::new(), items: items.to_vec(), last: true };
-            for reply in self.store.exchange(now, want).replies {
-                if let Exchange::Give { envelopes: given, .. } = reply {
-                    envelopes.extend(given);
+                    other => envelopes.extend(self.store.envelopes_of(other)),
                 }
             }
         }
@@ -120,7 +111,7 @@ mod tests {
         write(here, "busy", 0);
         here.store.delete(now(0), &map("deleted")).unwrap();
         let differences = peer.differences(here.store.wanted().sums());
-        let asked = here.to_confirm(now(0), &differences);
+        let asked = here.to_confirm(&differences);
         assert_eq!(peer.confirm(&asked).0, [false, false]);
         (1..100).for_each(|value| write(here, "busy", value));
         here.store.compact();

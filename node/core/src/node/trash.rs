@@ -101,7 +101,7 @@ impl Node {
         let policy = self.trash_policy();
         let time = self.trash_time(now);
         replaced.iter().for_each(|replaced| self.trash.put_replaced(&self.store, replaced, &policy, time));
-        removed.iter().for_each(|removed| self.trash.put(&self.store, removed, &policy, time));
+        removed.into_iter().for_each(|removed| self.trash.put(&self.store, &removed, &policy, time));
         self.expire_trash(now, is_emptied.then_some(0));
     }
 

@@ -69,7 +69,8 @@ impl Projection {
 
 /// A workload's pod counts while it is placed and wanted, as for the leader: one that a quota holds back is shown all the same.
 fn charge(object: &ApiRef, shown: &Rendered) -> Charge {
-    let value = &*shown.value;
+    // Deferred kinds are only counted.
+    let value = if shown.value.source().is_some() { &Value::Null } else { &*shown.value };
     let is_placed = || {
         let mut conditions = value["status"]["conditions"].as_array().into_iter().flatten();
         conditions.any(|condition| condition["type"] == "PodScheduled" && condition["status"] == "True")

@@ -38,7 +38,7 @@ impl Projection {
             value["rules"] = rules.into();
             let Some(offer) = self.shown.get_mut(&object).and_then(|offers| offers.first_mut()) else { continue };
             let stamp = stamp(newest_ms, &value);
-            offer.rendered = Arc::new(Rendered { value: Arc::new(value), stamp, ..(**role).clone() });
+            offer.rendered = Arc::new(Rendered { value: value.into(), stamp, ..(**role).clone() });
             before.entry(object).or_insert_with(|| Some(role.clone()));
         }
     }

@@ -1,7 +1,9 @@
 //! Renders kinds without a controller: their Kubernetes status, which is not stored.
 
+use std::sync::Arc;
+
 use serde_json::{Map, Value, json};
-use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
+use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_model::objects::account::{ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use skein_model::objects::{ROOT_CA_KEY, ROOT_CA_NAME};
 use skein_model::rendered::{SHOWN_NAME_LEAF, add_derived_fields, api_names, generation, time};
@@ -35,30 +37,13 @@ impl Facts {
         let key = object.key();
         let mut value = sources.store.json_of(object);
         metadata::annotate_missing(sources.store, object, &mut value);
-        let fields = value.as_object_mut();
-        let stored = fields.and_then(|fields| fields.remove("metadata"));
-        let mut metadata = metadata::of_object(object, stored, &sources.store.cluster());
         let mut named = api_ref(key);
-        let is_event = key.kind().as_str() == event::EVENT_KIND;
-        let shown = object.get(SHOWN_NAME_LEAF).filter(|_| is_event);
-        if let Some(name) = shown.and_then(Scalar::as_str) {
+        if let Some(name) = shown_name(object) {
             named.name = name.into();
-            metadata.insert("name".into(), name.into());
-        }
-        let has_generation = value.get("spec").is_some() || value.get("webhooks").is_some();
-        if has_generation && key.kind().as_str() != skein_crdt_state::snapshot::KIND {
-            metadata.insert("generation".into(), generation(object).max(1).into());
-        }
-        let (api_version, kind) = api_names(key.kind());
-        if let Some(fields) = value.as_object_mut() {
-            fields.insert("apiVersion".into(), api_version.into());
-            fields.insert("kind".into(), kind.into());
-            fields.insert("metadata".into(), metadata.into());
-            complete(key.kind().as_str(), fields, object);
         }
         Made {
             object: named,
-            value,
+            value: plain(object, value, &sources.store.cluster()),
             key: Some(key.clone()),
             heads: object.heads().to_vec(),
             newest_ms: object.newest().millis(),
@@ -67,6 +52,41 @@ impl Facts {
             common: None,
         }
     }
+}
+
+/// The object, if it is a ConfigMap or a Secret with all its values. Nothing else goes into what clients see of it.
+pub(super) fn deferrable<'a>(store: &'a Store, key: &ObjectKey) -> Option<&'a Arc<ObjectState>> {
+    if !matches!(key.kind().as_str(), "ConfigMap" | "Secret") {
+        return None;
+    }
+    store.object(key).filter(|object| store.is_live(key) && store.is_complete(object))
+}
+
+/// The name of a client's event.
+fn shown_name(object: &ObjectState) -> Option<&str> {
+    object.get(SHOWN_NAME_LEAF).filter(|_| object.key().kind().as_str() == event::EVENT_KIND).and_then(Scalar::as_str)
+}
+
+/// Makes a stored object's fields what clients see.
+pub(super) fn plain(object: &ObjectState, mut value: Value, cluster: &ClusterId) -> Value {
+    let key = object.key();
+    let stored = value.as_object_mut().and_then(|fields| fields.remove("metadata"));
+    let mut metadata = metadata::of_object(object, stored, cluster);
+    if let Some(name) = shown_name(object) {
+        metadata.insert("name".into(), name.into());
+    }
+    let has_generation = value.get("spec").is_some() || value.get("webhooks").is_some();
+    if has_generation && key.kind().as_str() != skein_crdt_state::snapshot::KIND {
+        metadata.insert("generation".into(), generation(object).max(1).into());
+    }
+    let (api_version, kind) = api_names(key.kind());
+    if let Some(fields) = value.as_object_mut() {
+        fields.insert("apiVersion".into(), api_version.into());
+        fields.insert("kind".into(), kind.into());
+        fields.insert("metadata".into(), metadata.into());
+        complete(key.kind().as_str(), fields, object);
+    }
+    value
 }
 
 /// Adds to a rendered object its kind's derived fields. `fields` has apiVersion, kind and metadata.

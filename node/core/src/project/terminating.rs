@@ -21,7 +21,7 @@ impl Projection {
         let offers = solo.filter_map(|key| {
             self.shown.get(&api_ref(key))?.iter().find(|offer| offer.unit == Unit::Pods(key.clone()))
         });
-        offers.filter(|offer| offer.over).filter_map(|offer| Some((offer.at.as_ref()?, &*offer.rendered.value)))
+        offers.filter(|offer| offer.over).filter_map(|offer| Some((offer.at.as_deref()?, &*offer.rendered.value)))
     }
 }
 

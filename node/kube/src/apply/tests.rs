@@ -46,7 +46,14 @@ impl World {
                 None => drop(self.authored.leaves.remove(&edit.path)),
                 Some(value) => {
                     let (stamp, author) = (Hlc(self.clock), NodeId([1; 32]));
-                    let leaf = Leaf { value, stamp, author, write, counter: 1, others: Vec::new() };
+                    let leaf = Leaf::from(skein_crdt_state::Register {
+                        value,
+                        stamp,
+                        author,
+                        write,
+                        counter: 1,
+                        others: Vec::new(),
+                    });
                     self.authored.leaves.insert(edit.path.clone(), leaf);
                 }
             }
@@ -294,7 +301,7 @@ fn a_manager_owns_its_applies_from_both_partitions_after_the_heal() {
     let concurrent = world.authored.leaves[&path].clone();
     world.apply("one", &only(json!({"minReadySeconds": 4, "paused": true})), false).unwrap();
     let others = vec![skein_crdt_state::Contender {
-        value: concurrent.value,
+        value: concurrent.value.clone(),
         stamp: concurrent.stamp,
         author: concurrent.author,
         write: concurrent.write,
@@ -312,7 +319,7 @@ fn a_manager_owns_its_applies_from_both_partitions_after_the_heal() {
 fn writing_the_winning_value_confirms_a_contested_field() {
     let mut world = World::new("kubectl-create");
     let leaf = world.authored.leaves.get_mut("spec.replicas").unwrap();
-    let Leaf { value, stamp, author, write, counter, .. } = leaf.clone();
+    let skein_crdt_state::Register { value, stamp, author, write, counter, .. } = (**leaf).clone();
     leaf.others = vec![skein_crdt_state::Contender { value, stamp, author, write, counter }];
     let confirmed = |patch: Value| {
         let named = FieldSet::of(&DEPLOYMENTS, &patch);

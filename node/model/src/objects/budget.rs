@@ -168,7 +168,14 @@ mod tests {
         assert_eq!(uid_of(path).as_deref(), Some("0b-1"));
         assert_eq!(uid_of("$other[\"0b-1\"]"), None);
         let (stamp, author, write) = (Hlc(1), NodeId([1; 32]), WriteId([1; 32]));
-        let leaf = Leaf { value: value.clone(), stamp, author, write, counter: 1, others: Vec::new() };
+        let leaf = Leaf::from(skein_crdt_state::Register {
+            value: value.clone(),
+            stamp,
+            author,
+            write,
+            counter: 1,
+            others: Vec::new(),
+        });
         let known: BTreeMap<LeafPath, Leaf> = [(path.clone(), leaf)].into();
         assert_eq!(evict(&known, "0b-2", now - 1).len(), 1);
         assert_eq!(evict(&known, "0b-2", now)[0], Edit { path: path.clone(), value: None });

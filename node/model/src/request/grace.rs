@@ -82,14 +82,14 @@ mod tests {
     fn a_slot_holds_the_grace_of_its_last_pod_alone() {
         let edits = of_slot(&BTreeMap::new(), "u-1", 5);
         assert_eq!(edits, [Edit::set("grace.u-1", Scalar::Int(5))]);
-        let leaf = Leaf {
+        let leaf = Leaf::from(skein_crdt_state::Register {
             value: Scalar::Int(5),
             stamp: Hlc(1),
             author: NodeId([1; 32]),
             write: WriteId([1; 32]),
             counter: 1,
             others: Vec::new(),
-        };
+        });
         let known = [("grace.u-1".into(), leaf.clone()), ("placement".into(), leaf)].into();
         let expected = [Edit::unset("grace.u-1"), Edit::set("grace.u-2", Scalar::Int(0))];
         assert_eq!(of_slot(&known, "u-2", 0), expected);

@@ -131,7 +131,7 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
                 state.warnings.extend(about_retained(node, &volume));
                 continue;
             }
-            all.push((resource, api_ref.clone(), store.json_of(object), shown.value.clone()));
+            all.push((resource, api_ref.clone(), store.json_of(object), shown.value.outline()));
             if resource.kind_name == "VolumeSnapshot" {
                 state.warnings.push(format!("the snapshot {namespace}/{name} is left out: backups hold only claims"));
             }
@@ -188,7 +188,7 @@ fn capture_custom(node: &Node, warnings: &mut Vec<String>) -> Vec<Custom> {
             warnings.push(format!("the definition {name} and its objects are left out: this node lacks values of it"));
             continue;
         };
-        all.push(("customresourcedefinitions".to_owned(), definition.value.clone(), true));
+        all.push(("customresourcedefinitions".to_owned(), definition.value.load(), true));
         let kind = Kind::new(name.as_str());
         for (api_ref, shown) in projection.list(&kind, None) {
             let title = format!("{name} {}/{}", api_ref.namespace, api_ref.name);
@@ -206,7 +206,7 @@ fn capture_custom(node: &Node, warnings: &mut Vec<String>) -> Vec<Custom> {
                     warnings.push(format!("{title}: its status is of another version, and is saved unconverted"));
                 }
                 let has_status = stored.is_some_and(|of| of["subresources"]["status"].is_object());
-                all.push((plural.to_owned(), shown.value.clone(), has_status));
+                all.push((plural.to_owned(), shown.value.load(), has_status));
             }
         }
     }

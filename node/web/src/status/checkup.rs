@@ -21,6 +21,10 @@ const PERCENT_STEP: u8 = 5;
 pub struct Checkup {
     /// The disk of its data directory, which also has its `local` volumes.
     pub disk: Option<Fill>,
+    /// The cluster's state against this machine's limit for it, once that is near.
+    pub state: Option<Fill>,
+    /// The daemon's memory against what it can have, once that is much.
+    pub memory: Option<Fill>,
     /// The replicated volumes that it has mounted, by their claims' uids.
     pub volumes: BTreeMap<String, Fill>,
     /// Whether the cluster's DNS does not answer its pods.

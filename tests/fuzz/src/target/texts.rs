@@ -1,11 +1,11 @@
 //! Short strings: URLs with their queries and selectors, times and quantities, join tokens.
 
 use skein_api::backend::TokenRole;
-use skein_api::{paths, query};
+use skein_api::paths;
 use skein_kube::field_selector::FieldSelector;
 use skein_kube::resource;
 use skein_kube::selector::LabelSelector;
-use skein_kube::{negotiate, time};
+use skein_kube::{negotiate, query, time};
 use skein_node::daemon::token::JoinToken;
 use skein_node::joining::Code;
 

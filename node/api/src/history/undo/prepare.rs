@@ -15,8 +15,8 @@ use super::{Served as _, Undo, claim_of};
 use crate::access::authenticate::{ADMIN, ROOT};
 use crate::history::requests::{computer_of, send};
 use crate::history::{View, no_operation};
-use crate::query::Query;
 use crate::shell::now_ms;
+use skein_kube::query::Query;
 
 /// An undo that is ready to be made.
 pub(super) struct Prepared {

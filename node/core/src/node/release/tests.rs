@@ -42,6 +42,21 @@ fn a_new_cluster_begins_with_all_that_its_founder_understands_and_one_of_before_
 }
 
 #[test]
+fn an_upgraded_cluster_gets_a_limit_above_what_it_holds() {
+    let mut node = founder_of_the_first_release();
+    assert_eq!(node.state_size(), None);
+    let held = node.store.field_bytes() as i64;
+    node.raise_release(now(1), FOURTH_RELEASE);
+    let key = node.store.current_incarnation(&name()).unwrap();
+    assert_eq!(node.store.object(&key).unwrap().get(STATE_BYTES_LEAF), Some(&Scalar::Int(held)));
+    assert_eq!(node.state_size().unwrap().limit, 2 << 30);
+    node.store.edit(now(2), &key, &[Edit::set(STATE_BYTES_LEAF, Scalar::Int(3 << 30))], "m").unwrap();
+    assert_eq!(node.state_size().unwrap().limit, 6 << 30);
+    node.config.state_limit = Some(1);
+    assert!(node.is_state_full());
+}
+
+#[test]
 fn a_member_that_was_not_seen_for_a_week_holds_nobody_up_and_one_that_was_does() {
     let mut node = founder_of_the_first_release();
     let (member, day) = (keys(1).node_id(), 24 * 3600 * 1000);

@@ -60,7 +60,7 @@ fn of_a_ring_only_the_events_that_changed_are_rendered_again() {
     let mut shown = |ring: Vec<Event>| {
         rig.report(0, "events", &postcard::to_stdvec(&Events { ring }).unwrap());
         rig.refresh(0);
-        let all = rig.projections[0].list(&kind, Some("shop")).map(|(_, event)| event.value.clone());
+        let all = rig.projections[0].list(&kind, Some("shop")).map(|(_, event)| event.value.load());
         all.map(|event| (event["reason"].as_str().unwrap().to_owned(), event)).collect::<BTreeMap<_, _>>()
     };
     let first = shown(vec![event("Gone"), event("Same"), event("Again")]);

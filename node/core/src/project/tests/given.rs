@@ -77,7 +77,7 @@ fn pods_follow_their_accounts_settings() {
     rig.put(&robot, &json!({"automountServiceAccountToken": false, "imagePullSecrets": [{"name": "mine"}]}));
     let shown = rig.see(&name).unwrap();
     assert_eq!((token_volume(&shown), at(&shown, "/spec/imagePullSecrets/0/name")), (None, &json!("mine")));
-    assert_eq!(rig.rebuilt(0).get(&name).map(|pod| &pod.value), Some(&std::sync::Arc::new(shown)));
+    assert_eq!(rig.rebuilt(0).get(&name).map(|pod| &*pod.value), Some(&shown));
     rig.delete(0, &robot);
     let shown = rig.see(&name).unwrap();
     assert!(token_volume(&shown).is_some() && at(&shown, "/spec/imagePullSecrets").is_null());

@@ -77,7 +77,17 @@ mod tests {
             leaves.remove(&edit.path);
             if let Some(value) = edit.value {
                 let (stamp, author, write) = (Hlc(pod.into()), NodeId([1; 32]), WriteId([pod; 32]));
-                leaves.insert(edit.path, Leaf { value, stamp, author, write, counter: 0, others: Vec::new() });
+                leaves.insert(
+                    edit.path,
+                    Leaf::from(skein_crdt_state::Register {
+                        value,
+                        stamp,
+                        author,
+                        write,
+                        counter: 0,
+                        others: Vec::new(),
+                    }),
+                );
             }
         }
     }

@@ -1,0 +1,44 @@
+//! How far each actor of an object has got.
+
+use crate::WriteId;
+
+/// An actor's progress.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Last {
+    /// Its last change, which is always kept.
+    pub(super) id: WriteId,
+    /// How many of its changes touched `spec`.
+    pub(super) spec_edits: u64,
+}
+
+/// Sorted by actor. Most objects have one, for which a tree would take ten times the memory.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Actors(Vec<(Box<[u8]>, Last)>);
+
+impl Actors {
+    fn find(&self, actor: &[u8]) -> Result<usize, usize> {
+        self.0.binary_search_by(|(known, _)| (**known).cmp(actor))
+    }
+
+    pub(super) fn get(&self, actor: &[u8]) -> Option<&Last> {
+        self.find(actor).ok().map(|place| &self.0[place].1)
+    }
+
+    pub(super) fn insert(&mut self, actor: &[u8], last: Last) {
+        match self.find(actor) {
+            Ok(place) => self.0[place].1 = last,
+            Err(place) => {
+                self.0.reserve_exact(1);
+                self.0.insert(place, (actor.into(), last));
+            }
+        }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(|(actor, _)| &**actor)
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &Last> {
+        self.0.iter().map(|(_, last)| last)
+    }
+}

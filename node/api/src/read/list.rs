@@ -1,0 +1,97 @@
+//! Writes a list or a table. Its objects may be larger than this node's memory, so they are rendered and sent a piece at a time.
+
+use std::convert::Infallible;
+use std::io::Write as _;
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::{Form, Shown, set_row_versions, write_listed};
+use crate::answer::Versioned;
+use crate::backend::Rendered;
+
+/// About how many bytes of deferred objects are rendered at once.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// How many of the first of these sizes make a piece: at least one, unless there is none.
+pub(crate) fn piece_length(sizes: impl Iterator<Item = usize>) -> usize {
+    let before_each = sizes.scan(0, |sum, size| {
+        *sum += size;
+        Some(*sum - size)
+    });
+    before_each.take_while(|before| *before < PIECE_BYTES).count()
+}
+
+/// The body for these objects and their versions. One of a single piece has a length.
+pub(super) fn body(resource: Shown, form: Form, objects: Vec<(Arc<Rendered>, u64)>, metadata: &Value) -> Body {
+    let mut pieces = Pieces { start: start(&resource, form, metadata), resource, form, objects, done: 0 };
+    let first = pieces.piece();
+    if pieces.is_done() {
+        return Body::from(first);
+    }
+    let rest = std::iter::from_fn(move || (!pieces.is_done()).then(|| pieces.piece()));
+    Body::from_stream(futures::stream::iter(std::iter::once(first).chain(rest).map(Ok::<_, Infallible>)))
+}
+
+/// All up to the first item or row.
+fn start(resource: &Shown, form: Form, metadata: &Value) -> Vec<u8> {
+    let [api_version, _, kind] = match form {
+        Form::Object => resource.names(),
+        Form::Metadata => ["meta.k8s.io/v1", "", "PartialObjectMetadataList"].map(str::to_owned),
+        Form::Table(version, include) => {
+            let mut table = resource.table(&[], include, true, version);
+            table["metadata"] = metadata.clone();
+            table.as_object_mut().map(|fields| fields.remove("rows"));
+            let mut bytes = table.to_string().into_bytes();
+            bytes.pop();
+            bytes.extend(b",\"rows\":[");
+            return bytes;
+        }
+    };
+    format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":[").into_bytes()
+}
+
+struct Pieces {
+    start: Vec<u8>,
+    resource: Shown,
+    form: Form,
+    objects: Vec<(Arc<Rendered>, u64)>,
+    /// How many of them were written.
+    done: usize,
+}
+
+impl Pieces {
+    fn is_done(&self) -> bool {
+        self.done == self.objects.len()
+    }
+
+    fn piece(&mut self) -> Bytes {
+        let mut bytes = std::mem::take(&mut self.start);
+        let rest = &self.objects[self.done..];
+        let piece = &rest[..piece_length(rest.iter().map(|(object, _)| object.value.deferred_bytes()))];
+        let separator = |number: usize| if self.done + number == 0 { "" } else { "," };
+        if let Form::Table(version, include) = self.form {
+            let values: Vec<Arc<Value>> = piece.iter().map(|(object, _)| object.value.load()).collect();
+            let mut table =
+                self.resource.table(&Vec::from_iter(values.iter().map(|it| &**it)), include, false, version);
+            set_row_versions(&mut table, piece.iter().map(|(_, version)| *version));
+            for (number, row) in skein_values::json::elements(&table["rows"]).enumerate() {
+                // Writing into memory does not fail.
+                let _ = write!(bytes, "{}{row}", separator(number));
+            }
+        } else {
+            for (number, (object, version)) in piece.iter().enumerate() {
+                bytes.extend(separator(number).bytes());
+                let versioned = Versioned { value: &object.value.load(), version: *version };
+                write_listed(&self.resource, self.form, versioned, &object.managers, false, &mut bytes);
+            }
+        }
+        self.done += piece.len();
+        if self.is_done() {
+            bytes.extend(b"]}\n");
+        }
+        bytes.into()
+    }
+}

@@ -1,0 +1,209 @@
+//! Where the daemon keeps large values: the first ones in memory, and the rest in a file without a name in the data directory.
+//!
+//! 1. The file is never flushed, and ends with the process. The kernel's page cache keeps what is read often, as far as there is room.
+//! 2. A value that cannot be written stays in memory, so a full disk loses nothing.
+//! 3. A value that comes back wrong ends the daemon: see [`skein_crdt_state::spill`]. Pods go on, as after any crash.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nix::fcntl::{FallocateFlags, fallocate};
+use skein_crdt_state::spill::{Spill, Spilled};
+use tracing::{debug, error, warn};
+
+/// So many bytes stay in memory, which spares most clusters the file.
+const MEMORY_BYTES: usize = 16 << 20;
+
+/// The spill of one daemon.
+#[derive(Debug)]
+pub(crate) struct SpillFile(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    dir: PathBuf,
+    space: Mutex<Space>,
+}
+
+#[derive(Debug, Default)]
+struct Space {
+    /// How many more bytes may stay in memory.
+    memory_left: usize,
+    /// Made when it is first needed.
+    file: Option<Arc<File>>,
+    end: u64,
+    /// The offsets of free slots, by their size. That is a power of two; what a value leaves of its slot is a hole.
+    free: BTreeMap<u64, Vec<u64>>,
+    is_failing: bool,
+}
+
+#[derive(Debug)]
+struct InMemory {
+    shared: Arc<Shared>,
+    bytes: Arc<[u8]>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    shared: Arc<Shared>,
+    file: Arc<File>,
+    offset: u64,
+    length: usize,
+    checksum: u32,
+}
+
+impl SpillFile {
+    pub(crate) fn new(dir: &Path) -> Self {
+        SpillFile::with_memory(dir, MEMORY_BYTES)
+    }
+
+    fn with_memory(dir: &Path, memory_left: usize) -> Self {
+        let space = Mutex::new(Space { memory_left, ..Space::default() });
+        SpillFile(Arc::new(Shared { dir: dir.to_owned(), space }))
+    }
+
+    fn write(&self, bytes: &[u8]) -> io::Result<Slot> {
+        let (file, offset) = self.0.space().allocate(&self.0.dir, slot_size(bytes.len()))?;
+        let slot = Slot { shared: self.0.clone(), file, offset, length: bytes.len(), checksum: crc32c::crc32c(bytes) };
+        slot.file.write_all_at(bytes, offset)?;
+        Ok(slot)
+    }
+}
+
+impl Spill for SpillFile {
+    fn keep(&self, bytes: Arc<[u8]>) -> Box<dyn Spilled> {
+        let mut space = self.0.space();
+        if let Some(left) = space.memory_left.checked_sub(bytes.len()) {
+            space.memory_left = left;
+            return Box::new(InMemory { shared: self.0.clone(), bytes });
+        }
+        drop(space);
+        let written = self.write(&bytes);
+        let was_failing = std::mem::replace(&mut self.0.space().is_failing, written.is_err());
+        match written {
+            Ok(slot) => Box::new(slot),
+            Err(error) => {
+                if !was_failing {
+                    warn!(%error, dir = %self.0.dir.display(), "large values cannot be written to disk, and stay in memory");
+                }
+                Box::new(bytes)
+            }
+        }
+    }
+}
+
+impl Shared {
+    fn space(&self) -> MutexGuard<'_, Space> {
+        self.space.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Space {
+    fn allocate(&mut self, dir: &Path, size: u64) -> io::Result<(Arc<File>, u64)> {
+        let file = match &self.file {
+            Some(file) => file.clone(),
+            None => self.file.insert(Arc::new(tempfile::tempfile_in(dir)?)).clone(),
+        };
+        let offset = self.free.get_mut(&size).and_then(Vec::pop).unwrap_or_else(|| {
+            self.end += size;
+            self.end - size
+        });
+        Ok((file, offset))
+    }
+}
+
+fn slot_size(length: usize) -> u64 {
+    length.next_power_of_two() as u64
+}
+
+impl Spilled for InMemory {
+    fn read(&self) -> Arc<[u8]> {
+        self.bytes.clone()
+    }
+}
+
+impl Drop for InMemory {
+    fn drop(&mut self) {
+        self.shared.space().memory_left += self.bytes.len();
+    }
+}
+
+impl Slot {
+    fn try_read(&self) -> io::Result<Arc<[u8]>> {
+        let mut bytes = vec![0; self.length];
+        self.file.read_exact_at(&mut bytes, self.offset)?;
+        if crc32c::crc32c(&bytes) != self.checksum {
+            return Err(io::Error::other("the disk has returned other bytes than it was given"));
+        }
+        Ok(bytes.into())
+    }
+}
+
+impl Spilled for Slot {
+    fn read(&self) -> Arc<[u8]> {
+        self.try_read().unwrap_or_else(|error| {
+            let dir = self.shared.dir.display();
+            error!(%error, %dir, "a large value cannot be read back, so the daemon stops; check that disk. Its next start reads the state anew");
+            std::process::exit(1)
+        })
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let size = slot_size(self.length);
+        let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        if let Err(error) = fallocate(&*self.file, flags, self.offset.cast_signed(), size.cast_signed()) {
+            debug!(%error, "the room of a large value stays taken until another needs it");
+        }
+        self.shared.space().free.entry(size).or_default().push(self.offset);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn values_come_back_whatever_came_and_went_beside_them(steps in prop::collection::vec((0..8_usize, 1..40_000_usize), 0..60)) {
+            let dir = tempfile::tempdir().unwrap();
+            let spill = SpillFile::with_memory(dir.path(), 50_000);
+            let mut kept = BTreeMap::new();
+            for (number, (place, length)) in steps.into_iter().enumerate() {
+                let bytes: Arc<[u8]> = vec![number as u8 + 1; length].into();
+                kept.insert(place, (spill.keep(bytes.clone()), bytes));
+                prop_assert!(kept.values().all(|(spilled, bytes)| spilled.read() == *bytes));
+            }
+            drop(kept);
+            let space = spill.0.space();
+            prop_assert_eq!(space.memory_left, 50_000);
+            prop_assert_eq!(space.free.iter().map(|(size, slots)| size * slots.len() as u64).sum::<u64>(), space.end);
+            prop_assert!(space.free.values().all(|slots| slots.len() <= 9), "slots are used again");
+            prop_assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+        }
+    }
+
+    #[test]
+    fn a_value_that_cannot_be_written_stays_in_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let spill = SpillFile::with_memory(&dir.path().join("gone"), 0);
+        assert_eq!(*spill.keep([7; 9000].into()).read(), [7; 9000]);
+        assert!(spill.0.space().is_failing);
+    }
+
+    #[test]
+    fn a_value_that_the_disk_has_changed_is_not_returned() {
+        let dir = tempfile::tempdir().unwrap();
+        let slot = SpillFile::with_memory(dir.path(), 0).write(&[7; 9000]).unwrap();
+        slot.file.write_all_at(&[8], slot.offset + 5000).unwrap();
+        assert!(slot.try_read().is_err());
+    }
+}

@@ -1,0 +1,90 @@
+//! Fills a cluster with Secrets or ConfigMaps whose values follow from their names, and reads them all back.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::api::Api;
+use crate::failure::{Failure, Outcome, ensure};
+use crate::manifests::core;
+
+/// How many clients create at once.
+const CLIENTS: usize = 4;
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Objects with one value each, in the namespace `default`.
+#[derive(Debug, Clone, Copy)]
+pub struct Objects {
+    /// `ConfigMap` or `Secret`.
+    pub kind: &'static str,
+    /// How many.
+    pub count: usize,
+    /// The length of each value, a multiple of 8.
+    pub bytes: usize,
+}
+
+impl Objects {
+    /// Their collection.
+    pub fn path(&self) -> String {
+        core("default", &format!("{}s", self.kind.to_lowercase()))
+    }
+
+    /// The name of one.
+    pub fn name(number: usize) -> String {
+        format!("large-{number:08}")
+    }
+
+    /// The value of one. Digits are base64 too.
+    pub fn value(&self, number: usize) -> String {
+        format!("{number:08}").repeat(self.bytes / 8)
+    }
+
+    /// The manifest of one.
+    pub fn manifest(&self, number: usize) -> Value {
+        let metadata = json!({"name": Objects::name(number), "labels": {"large": "true"}});
+        json!({"apiVersion": "v1", "kind": self.kind, "metadata": metadata, "data": {"value": self.value(number)}})
+    }
+
+    /// Creates them all.
+    ///
+    /// # Errors
+    /// When one is refused.
+    pub fn create(&self, api: &Api) -> Outcome<()> {
+        let share = |first: usize| -> Outcome<()> {
+            let mut connection = api.connect(TIMEOUT)?;
+            for number in (first..self.count).step_by(CLIENTS) {
+                let (path, body) = (self.path(), self.manifest(number).to_string());
+                let answer =
+                    api.call_on(&mut connection, ("POST", &path), ("application/json", body.as_bytes()), TIMEOUT)?;
+                ensure(answer.status == 201, || format!("{}: {}", answer.status, answer.text()))?;
+            }
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            let clients: Vec<_> = (0..CLIENTS).map(|first| scope.spawn(move || share(first))).collect();
+            clients.into_iter().try_for_each(|client| client.join().map_err(|_| Failure::new("a client panicked"))?)
+        })
+    }
+
+    /// Lists them in pages of so many.
+    ///
+    /// # Errors
+    /// Unless each is there once, in order, with its value.
+    pub fn check(&self, api: &Api, page: usize) -> Outcome<()> {
+        let (mut token, mut number) = (String::new(), 0);
+        loop {
+            let path = format!("{}?labelSelector=large&limit={page}&continue={token}", self.path());
+            let list: Value =
+                serde_json::from_slice(&api.call(("GET", &path), ("application/json", &[]), TIMEOUT)?.body)?;
+            for item in list["items"].as_array().ok_or_else(|| Failure::new(format!("no list: {list}")))? {
+                let is_right =
+                    item["metadata"]["name"] == Objects::name(number) && item["data"]["value"] == self.value(number);
+                ensure(is_right, || format!("object {number} is missing or wrong: {}", item["metadata"]))?;
+                number += 1;
+            }
+            let Some(next) = list["metadata"]["continue"].as_str() else { break };
+            next.clone_into(&mut token);
+        }
+        ensure(number == self.count, || format!("{number} of {} were listed", self.count))
+    }
+}

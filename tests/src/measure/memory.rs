@@ -1,0 +1,150 @@
+//! What objects cost in memory, beside their own size; and a node that has less memory than its cluster has state.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::figures::{short, table};
+use crate::cluster::Cluster;
+use crate::daemon::{self, Start};
+use crate::failure::{Outcome, ensure};
+use crate::lab::Lab;
+use crate::large_state::Objects;
+use crate::process;
+use crate::steps::say;
+use crate::wait::eventually;
+
+const SIZES: [Objects; 2] = [
+    Objects { kind: "ConfigMap", count: 20_000, bytes: 2048 },
+    Objects { kind: "ConfigMap", count: 600, bytes: 400 << 10 },
+];
+/// 1 GB, as Helm's releases are stored.
+const LARGE_STATE: Objects = Objects { kind: "Secret", count: 2622, bytes: 400 << 10 };
+const SMALL_MEMORY_BYTES: u64 = 512 << 20;
+/// As kubectl's.
+const PAGE: usize = 500;
+const TIMEOUT: Duration = Duration::from_secs(900);
+/// How long a daemon is left alone before it is looked at.
+const REST: Duration = Duration::from_secs(3);
+const MB: f64 = 1024.0 * 1024.0;
+
+/// Returns a table, and a line about the small node.
+///
+/// # Errors
+/// When a write is refused, an object comes back wrong, or the small node is killed.
+pub fn run() -> Outcome<String> {
+    let rows: Vec<Vec<String>> = SIZES.iter().map(cost).collect::<Outcome<_>>()?;
+    let titles =
+        ["MB more than when empty (times their size)", "where written", "at a peer", "after a list", "after a start"];
+    let costs = table(&titles, &rows);
+    say(&costs);
+    Ok(format!("{costs}\n{}\n", small_node()?))
+}
+
+fn private_mb(cluster: &mut Cluster, number: usize) -> Outcome<f64> {
+    std::thread::sleep(REST);
+    Ok(process::private_bytes(cluster.daemon(number).pid())? as f64 / MB)
+}
+
+fn await_equal_states(cluster: &mut Cluster) -> Outcome<()> {
+    eventually("equal states", TIMEOUT, || {
+        let is_settled = !cluster.daemon(2).is_running() || cluster.state_hash(1)? == cluster.state_hash(2)?;
+        ensure(is_settled, || "they differ".to_owned())
+    })?;
+    ensure(cluster.daemon(2).is_running(), || cluster.evidence())
+}
+
+fn restart(cluster: &mut Cluster) -> Outcome<()> {
+    let start = cluster.daemon(2).start().clone();
+    cluster.daemon(2).kill9();
+    cluster.daemon(2).start_again(&start)?;
+    await_equal_states(cluster)
+}
+
+fn cost(objects: &Objects) -> Outcome<Vec<String>> {
+    let name = format!("{} of {} KB", objects.count, objects.bytes >> 10);
+    say(&format!("-- {name}"));
+    let mut cluster = Cluster::form(Lab::build(0, 2)?, 2)?;
+    let empty = private_mb(&mut cluster, 2)?;
+    objects.create(&cluster.api(1))?;
+    await_equal_states(&mut cluster)?;
+    let mut figures = vec![private_mb(&mut cluster, 1)?, private_mb(&mut cluster, 2)?];
+    objects.check(&cluster.api(2), PAGE)?;
+    figures.push(private_mb(&mut cluster, 2)?);
+    restart(&mut cluster)?;
+    figures.push(private_mb(&mut cluster, 2)?);
+    let size = (objects.count * objects.bytes) as f64 / MB;
+    let cells = figures.into_iter().map(|mb| format!("{} ({})", short(mb - empty), short((mb - empty) / size)));
+    Ok([name].into_iter().chain(cells).collect())
+}
+
+fn small_node() -> Outcome<String> {
+    say("-- a node with 512 MB and 1 GB of state");
+    let group = MemoryGroup::new(SMALL_MEMORY_BYTES)?;
+    let mut cluster = Cluster::form(Lab::build(0, 2)?, 1)?;
+    LARGE_STATE.create(&cluster.api(1))?;
+    let token = cluster.daemon(1).start().skein_output(&["token", "create"])?;
+    let host = cluster.lab().host(2);
+    let start = Start::on(host).of_program(&group.wrapper(&host.directory)?);
+    let mut began = Instant::now();
+    let mut lap = || short(std::mem::replace(&mut began, Instant::now()).elapsed().as_secs_f64());
+    cluster.join(2, &start, &token)?;
+    await_equal_states(&mut cluster)?;
+    let joined = lap();
+    LARGE_STATE.check(&cluster.api(2), PAGE)?;
+    let listed = lap();
+    // Each of these goes through all objects too.
+    cluster.kubectl_output(2, &["get", "secrets"], "")?;
+    start.skein_output(&["history"])?;
+    start.skein_output(&["status", "--wait", "60s"])?;
+    lap();
+    restart(&mut cluster)?;
+    let restarted = lap();
+    LARGE_STATE.check(&cluster.api(2), PAGE)?;
+    let used = short(private_mb(&mut cluster, 2)?);
+    Ok(format!(
+        "Within 512 MB, a node joins 1 GB in {joined} s, lists it in {listed} s, restarts in {restarted} s, and uses {used} MB."
+    ))
+}
+
+/// A cgroup below this process's own that has so much memory, page cache included, and no swap.
+struct MemoryGroup(PathBuf);
+
+impl MemoryGroup {
+    fn new(bytes: u64) -> Outcome<Self> {
+        let own = std::fs::read_to_string("/proc/self/cgroup")?;
+        let name = format!("skein-measure-{}", std::process::id());
+        let (group, limit, swap) = match own.lines().find_map(|line| line.split_once(":memory:/")) {
+            Some((_, own)) => {
+                (Path::new("/sys/fs/cgroup/memory").join(own), "memory.limit_in_bytes", "memory.swappiness")
+            }
+            // A group of the second version that has processes can give no limits to its children.
+            None => (PathBuf::from("/sys/fs/cgroup"), "memory.max", "memory.swap.max"),
+        };
+        let group = MemoryGroup(group.join(name));
+        std::fs::create_dir(&group.0)?;
+        std::fs::write(group.0.join(limit), bytes.to_string())?;
+        if group.0.join(swap).exists() {
+            std::fs::write(group.0.join(swap), "0")?;
+        }
+        Ok(group)
+    }
+
+    /// Writes a program that runs skein in this group.
+    fn wrapper(&self, folder: &Path) -> Outcome<PathBuf> {
+        let (path, procs) = (folder.join("limited"), self.0.join("cgroup.procs"));
+        let script =
+            format!("#!/bin/sh -e\necho $$ >'{}'\nexec '{}' \"$@\"\n", procs.display(), daemon::binary()?.display());
+        std::fs::write(&path, script)?;
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
+        Ok(path)
+    }
+}
+
+impl Drop for MemoryGroup {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_dir(&self.0) {
+            say(&format!("{} stays: {error}", self.0.display()));
+        }
+    }
+}
