@@ -279,11 +279,14 @@ mod tests {
         let text = "listen = \"[::]:1\"\napi = \"0.0.0.0:2\"\nadvertise = [\"192.0.2.1:3\"]\nruntime = \"docker\"\n\
                     docker-host = \"unix:///d.sock\"\npod-range = \"10.32.0.0/12\"\nname = \"n\"\nlog = \"warn\"\n\
                     site = \"home\"\nroams = true\ntrash-days = 1\nmax-pods = 200\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n\
+                    state-limit = \"4Gi\"\n\
                     devices = { nvidia-shares = 4, named = { coral = { paths = [\"/dev/apex_0\"] } } }\n";
         let settings = read(text).unwrap();
         assert_eq!(settings.advertise, ["192.0.2.1:3".parse().unwrap()]);
         assert_eq!(settings.runtime, Some(Runtime::Docker));
         assert_eq!(settings.max_pods, Some(200));
+        assert_eq!(settings.state_limit, Some(4 << 30));
+        assert!(read("state-limit = \"4\"").is_err() && read("state-limit = \"much\"").is_err());
         assert!(read("max-pods = 0").is_err() && read("max-pods = 251").is_err());
         for key in KEYS.split(", ") {
             assert!(text.contains(&format!("{key} = ")), "{key}");

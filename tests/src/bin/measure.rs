@@ -55,8 +55,10 @@ enum Verb {
     Exec,
     /// 2 GB and 100 000 files through `compose migrate` and `volume convert`, beside `cp -a` and `sync`
     Copy,
-    /// The memory that objects take, beside their size; fails unless a node with 512 MB serves 1 GB of them
+    /// The memory that objects take, beside their size
     Memory,
+    /// A node with 512 MB joins 1 GB of state, lists it and restarts; fails if it is killed
+    SmallNode,
     /// The Ingress proxy beside nginx, with and without TLS
     Ingress {
         /// How many times each side runs
@@ -160,7 +162,8 @@ fn measure(args: Args) -> Outcome<()> {
             print(&age::run(percent.into())?);
             Ok(())
         }
-        Verb::Memory => memory::run().map(|text| print(&text)),
+        Verb::Memory => memory::costs().map(|text| print(&text)),
+        Verb::SmallNode => memory::small_node().map(|text| print(&text)),
         Verb::Exec => exec::run().map(|text| print(&text)),
         Verb::Copy => copy::run().map(|text| print(&text)),
         Verb::Images => images::run().map(|text| print(&text)),

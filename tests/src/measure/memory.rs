@@ -28,17 +28,15 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 const REST: Duration = Duration::from_secs(3);
 const MB: f64 = 1024.0 * 1024.0;
 
-/// Returns a table, and a line about the small node.
+/// Returns a table of what objects cost.
 ///
 /// # Errors
-/// When a write is refused, an object comes back wrong, or the small node is killed.
-pub fn run() -> Outcome<String> {
+/// When a write is refused, or an object comes back wrong.
+pub fn costs() -> Outcome<String> {
     let rows: Vec<Vec<String>> = SIZES.iter().map(cost).collect::<Outcome<_>>()?;
     let titles =
         ["MB more than when empty (times their size)", "where written", "at a peer", "after a list", "after a start"];
-    let costs = table(&titles, &rows);
-    say(&costs);
-    Ok(format!("{costs}\n{}\n", small_node()?))
+    Ok(table(&titles, &rows))
 }
 
 fn private_mb(cluster: &mut Cluster, number: usize) -> Outcome<f64> {
@@ -78,7 +76,11 @@ fn cost(objects: &Objects) -> Outcome<Vec<String>> {
     Ok([name].into_iter().chain(cells).collect())
 }
 
-fn small_node() -> Outcome<String> {
+/// Returns a line about a node with 512 MB in a cluster with 1 GB.
+///
+/// # Errors
+/// When it is killed, or serves an object wrong.
+pub fn small_node() -> Outcome<String> {
     say("-- a node with 512 MB and 1 GB of state");
     let group = MemoryGroup::new(SMALL_MEMORY_BYTES)?;
     let mut cluster = Cluster::form(Lab::build(0, 2)?, 1)?;
@@ -96,14 +98,15 @@ fn small_node() -> Outcome<String> {
     // Each of these goes through all objects too.
     cluster.kubectl_output(2, &["get", "secrets"], "")?;
     start.skein_output(&["history"])?;
-    start.skein_output(&["status", "--wait", "60s"])?;
+    let status = String::from_utf8_lossy(&start.skein(&["status"])?.stdout).into_owned();
+    ensure(status.contains("2 machines") && !status.contains("short of memory"), || status.clone())?;
     lap();
     restart(&mut cluster)?;
     let restarted = lap();
     LARGE_STATE.check(&cluster.api(2), PAGE)?;
     let used = short(private_mb(&mut cluster, 2)?);
     Ok(format!(
-        "Within 512 MB, a node joins 1 GB in {joined} s, lists it in {listed} s, restarts in {restarted} s, and uses {used} MB."
+        "Within 512 MB, a node joins 1 GB in {joined} s, lists it in {listed} s, restarts in {restarted} s, and uses {used} MB.\n"
     ))
 }
 
