@@ -88,6 +88,8 @@ pub struct Host {
     pub gone_for_good: bool,
     /// Whether the machine stands still.
     pub paused: bool,
+    /// When it last stood still, in virtual microseconds.
+    pub last_pause_us: std::ops::Range<u64>,
     /// When one of its links that was cut was last mended, in virtual microseconds.
     pub mended_us: u64,
     /// The keys in its data directory. They outlive its daemon's starts, and a disk that is corrupted.
@@ -136,6 +138,7 @@ impl Host {
             lost: BTreeSet::new(),
             gone_for_good: false,
             paused: false,
+            last_pause_us: 0..0,
             mended_us: 0,
             keyring: founding_keyring(),
             offered: None,

@@ -462,12 +462,15 @@ impl World {
     /// Freezes a machine.
     pub fn pause(&mut self, number: usize) {
         self.hosts[number].paused = true;
+        self.hosts[number].last_pause_us = self.now_us..self.now_us;
         self.links.set_halted(number, true);
     }
 
     /// Resumes a paused machine and delivers its backlog of events.
     pub fn resume(&mut self, number: usize) {
-        self.hosts[number].paused = false;
+        if std::mem::take(&mut self.hosts[number].paused) {
+            self.hosts[number].last_pause_us.end = self.now_us;
+        }
         self.links.set_halted(number, self.hosts[number].node.is_none());
         self.resend_circuits();
         self.check_quorum(number);

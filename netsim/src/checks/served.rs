@@ -23,7 +23,7 @@ const UNDER_WAY_US: u64 = 1_000_000;
 /// How long a pod's stop may be put off while its engine does not answer.
 const SILENT_US: u64 = 5_000_000;
 
-/// How long a new daemon may take to find a container that started without it.
+/// How long a new daemon may take to find a container that started without it. Time in which it stands still does not count.
 const LISTED_US: u64 = 6_000_000;
 
 /// A pod that runs.
@@ -131,7 +131,9 @@ impl Served {
         let is_placed = node.store().object(slot).is_some_and(|object| object.heads().iter().any(follows));
         let was_silent = self.silent_us.get(&host.number).is_some_and(|at_us| at_us + SILENT_US >= world.now_us);
         // A daemon goes on with a stop that its predecessor began while the pod was starting.
-        let is_found = !pod.is_heard && world.now_us < host.clock.origin_us.max(pod.started_us) + LISTED_US;
+        let findable_us = host.clock.origin_us.max(pod.started_us);
+        let paused_us = host.last_pause_us.end.saturating_sub(host.last_pause_us.start.max(findable_us));
+        let is_found = !pod.is_heard && world.now_us < findable_us + paused_us + LISTED_US;
         if host.standing != Standing::Member || !node.store().members().is_active(&node.me()) {
             Some(Excuse::NodeOut)
         } else if super::quorum::needs_lease(node, slot) {
