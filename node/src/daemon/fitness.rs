@@ -81,6 +81,25 @@ impl Board {
         }
         trial.await
     }
+
+    /// Awaits the engine's trial start, and notes a refusal while it takes too long. Given up and begun again, it would never end on a
+    /// slow machine, and take the time that pods need to start.
+    async fn await_start(
+        &self,
+        limit: Duration,
+        start: impl Future<Output = Result<(), String>>,
+    ) -> Option<(Failure, String)> {
+        let refusal = |why: &str| (Failure::Refusing, format!("its container engine starts no container: {why}"));
+        let begun = Instant::now();
+        let mut start = std::pin::pin!(start);
+        let started = if let Ok(started) = timeout(limit, &mut start).await {
+            started
+        } else {
+            self.note(Part::Engine, Some(refusal("it takes too long")), begun);
+            start.await
+        };
+        started.err().map(|why| refusal(&why))
+    }
 }
 
 /// Runs until the core stops.
@@ -121,11 +140,7 @@ async fn watch_engine(runtime: &RuntimeHandle, board: &Board) {
         let begun = Instant::now();
         let finding = match board.await_trial(&parts, runtime.ping()).await {
             Err(why) => Some((Failure::Absent, why)),
-            Ok(()) => {
-                let started = timeout(START_TIMEOUT, runtime.try_start()).await;
-                let refusal = started.unwrap_or_else(|_| Err("it takes too long".to_owned())).err();
-                refusal.map(|why| (Failure::Refusing, format!("its container engine starts no container: {why}")))
-            }
+            Ok(()) => board.await_start(START_TIMEOUT, runtime.try_start()).await,
         };
         board.note(Part::Engine, finding, begun);
         sleep(ROUND).await;
@@ -170,5 +185,21 @@ async fn watch_mounts(keeps_copies: bool, board: &Board) {
                 checked.err().map(|why| (Failure::Absent, format!("it cannot mount replicated volumes: {why}")));
             board.note(Part::Mounts, finding, Instant::now());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slow_start_is_reported_and_may_still_succeed() {
+        let board = Board::default();
+        let slow = async {
+            let is_refusing =
+                |found: &Found| found.faults.values().any(|(fault, _)| fault.failure == Failure::Refusing);
+            board.0.subscribe().wait_for(is_refusing).await.map(drop).map_err(|error| error.to_string())
+        };
+        assert_eq!(board.await_start(Duration::ZERO, slow).await, None);
     }
 }

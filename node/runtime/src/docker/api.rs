@@ -1,7 +1,7 @@
 //! The API of an engine that has answered. It is bollard's, but for the requests whose responses Podman words otherwise.
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::Docker;
@@ -26,13 +26,27 @@ const RESPONSE_LIMIT: usize = 64 << 20;
 /// How often Podman is asked for a list, which fails if a container is removed meanwhile.
 const LIST_TRIES: u32 = 4;
 /// How long Podman's description of itself is used. It runs the package manager for each, which takes seconds on a busy machine.
-const INFO_KEPT_FOR: Duration = Duration::from_secs(600);
+const PODMAN_INFO_KEPT_FOR: Duration = Duration::from_secs(600);
+/// The same for Docker, which runs runc and its init.
+const DOCKER_INFO_KEPT_FOR: Duration = Duration::from_secs(60);
 
 type InfoRequest = Shared<BoxFuture<'static, Result<SystemInfo, String>>>;
 
-/// The last request for Podman's description, and when it was sent. It outlives callers that give up, so that retries add no load.
+/// The last request for the engine's description, and when it was sent. It outlives callers that give up, so that retries add no load.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InfoCache(Arc<Mutex<Option<(Instant, InfoRequest)>>>);
+
+impl InfoCache {
+    /// A request that is still open stays.
+    pub(super) fn forget_answer(&self) {
+        self.lock().take_if(|(_, request)| request.peek().is_some());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(Instant, InfoRequest)>> {
+        // An option cannot be left half changed.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// An engine, with a version of the API that both sides speak.
 #[derive(Debug, Clone)]
@@ -61,15 +75,10 @@ impl Api {
     pub(super) async fn info(&self) -> Result<SystemInfo, String> {
         let docker = self.docker.clone();
         let fresh = async move { docker.info().await.map_err(|error| messages::of(&error)) }.boxed();
-        if self.podman.is_none() {
-            return fresh.await;
-        }
+        let kept_for = if self.podman.is_some() { PODMAN_INFO_KEPT_FOR } else { DOCKER_INFO_KEPT_FOR };
         let request = {
-            // An option cannot be left half changed.
-            let mut last = self.info.0.lock().unwrap_or_else(PoisonError::into_inner);
-            last.take_if(|(sent, request)| {
-                sent.elapsed() > INFO_KEPT_FOR || request.peek().is_some_and(Result::is_err)
-            });
+            let mut last = self.info.lock();
+            last.take_if(|(sent, request)| sent.elapsed() > kept_for || request.peek().is_some_and(Result::is_err));
             last.get_or_insert_with(|| (Instant::now(), fresh.shared())).1.clone()
         };
         request.await

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bollard::errors::Error;
 use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
 use hyper::header::HeaderValue;
-use hyper::{Request, Uri};
+use hyper::{HeaderMap, Request, Uri};
 
 use super::api::{Api, InfoCache};
 use super::podman::Podman;
@@ -80,16 +80,19 @@ impl Connection {
         Ok(api)
     }
 
-    /// The kind of engine comes with its first answer, so no request is ever sent to the wrong one. Podman is not asked for its
-    /// version, for which it runs the package manager.
+    /// The kind of engine and its API's version come with the answer to a ping, which costs it nothing. For `/version`, Podman runs the
+    /// package manager and Docker runs runc, and both go on when the request is given up: retries would keep a slow machine down.
     async fn negotiate(&self) -> Result<Api, Error> {
-        let newest = self.client(API_DEFAULT_VERSION)?;
         let pong = request::send(&self.address, Request::get("/_ping"), bytes::Bytes::new()).await?;
         let podman = Podman::of(pong.headers());
-        let docker = match podman {
-            Some(podman) => self.client(&podman.api_version())?,
-            None => newest.negotiate_version().await?,
+        let docker = match version_in(pong.headers(), "api-version") {
+            Some(theirs) => self.client(&common_version(theirs))?,
+            // A proxy has dropped the header.
+            None => self.client(API_DEFAULT_VERSION)?.negotiate_version().await?,
         };
+        if podman.is_none() {
+            self.info.forget_answer();
+        }
         let version = format!("/v{}", docker.client_version());
         let docker = docker.with_request_modifier(move |request| mend(request, &version));
         Ok(Api { docker, address: self.address.clone(), podman, info: self.info.clone() })
@@ -106,6 +109,18 @@ impl Connection {
         // An option cannot be left half changed.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The major and minor version in a header.
+pub(super) fn version_in(headers: &HeaderMap, name: &str) -> Option<(usize, usize)> {
+    let mut numbers = headers.get(name)?.to_str().ok()?.split('.').map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
+}
+
+fn common_version(theirs: (usize, usize)) -> ClientVersion {
+    let ours = (API_DEFAULT_VERSION.major_version, API_DEFAULT_VERSION.minor_version);
+    let (major_version, minor_version) = theirs.min(ours);
+    ClientVersion { major_version, minor_version }
 }
 
 /// Puts into a request what bollard leaves out: the version of the API, which it drops from the path, and the URL-safe
@@ -156,6 +171,88 @@ mod tests {
     use base64::Engine as _;
     use base64::engine::general_purpose::{STANDARD, URL_SAFE};
     use proptest::prelude::*;
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::{UnixListener, UnixStream};
+    use tokio::sync::watch;
+
+    /// A Docker that answers pings at once, and all else only while it is not busy.
+    struct Engine {
+        connection: Connection,
+        is_busy: watch::Sender<bool>,
+        paths: watch::Sender<Vec<String>>,
+        _folder: tempfile::TempDir,
+    }
+
+    impl Engine {
+        fn start(ping_headers: &'static str) -> Arc<Engine> {
+            let folder = tempfile::tempdir().unwrap();
+            let socket = folder.path().join("engine.sock");
+            let listener = UnixListener::bind(&socket).unwrap();
+            let connection = Connection::new(socket.to_str()).unwrap();
+            let engine = Engine {
+                connection,
+                is_busy: watch::Sender::default(),
+                paths: watch::Sender::default(),
+                _folder: folder,
+            };
+            let engine = Arc::new(engine);
+            let server = engine.clone();
+            tokio::spawn(async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    tokio::spawn(server.clone().answer(stream, ping_headers));
+                }
+            });
+            engine
+        }
+
+        async fn answer(self: Arc<Self>, mut stream: UnixStream, ping_headers: &str) -> std::io::Result<()> {
+            let mut lines = BufReader::new(&mut stream).lines();
+            let first = lines.next_line().await?.unwrap();
+            while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+            let path = first.split(' ').nth(1).unwrap();
+            self.paths.send_modify(|paths| paths.push(path.to_owned()));
+            let headers = if path == "/_ping" { ping_headers } else { "" };
+            self.is_busy.subscribe().wait_for(|is_busy| !is_busy || path == "/_ping").await.unwrap();
+            let answer = format!("HTTP/1.1 200 OK\r\n{headers}Connection: close\r\n\r\n{{\"ApiVersion\": \"1.40\"}}");
+            stream.write_all(answer.as_bytes()).await
+        }
+
+        fn costly_requests(&self) -> Vec<String> {
+            self.paths.borrow().iter().filter(|path| *path != "/_ping").cloned().collect()
+        }
+    }
+
+    #[tokio::test]
+    async fn retries_add_no_work_for_a_busy_engine() {
+        let engine = Engine::start("Api-Version: 1.41\r\n");
+        engine.is_busy.send_replace(true);
+        for _ in 0..5 {
+            let api = engine.connection.connect().await.unwrap();
+            assert!(tokio::time::timeout(Duration::from_millis(20), api.info()).await.is_err());
+        }
+        engine.is_busy.send_replace(false);
+        for _ in 0..2 {
+            engine.connection.docker().await.unwrap().info().await.unwrap();
+        }
+        assert_eq!(engine.costly_requests(), ["/v1.41/info"]);
+    }
+
+    #[tokio::test]
+    async fn a_docker_that_may_have_restarted_describes_itself_again() {
+        let engine = Engine::start("Api-Version: 1.41\r\n");
+        for _ in 0..2 {
+            engine.connection.connect().await.unwrap().info().await.unwrap();
+        }
+        assert_eq!(engine.costly_requests(), ["/v1.41/info"; 2]);
+    }
+
+    #[tokio::test]
+    async fn the_older_version_of_the_api_is_spoken_also_through_a_proxy() {
+        for (headers, minor_version) in [("Api-Version: 1.999\r\n", API_DEFAULT_VERSION.minor_version), ("", 40)] {
+            let api = Engine::start(headers).connection.connect().await.unwrap();
+            assert_eq!(api.client_version().minor_version, minor_version);
+        }
+    }
 
     #[test]
     fn a_request_names_the_version_that_both_sides_speak() {

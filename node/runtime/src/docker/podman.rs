@@ -17,12 +17,12 @@ use bollard::models::{ContainerCreateBody, ContainerInspectResponse, HostConfig,
 use bollard::query_parameters::{
     KillContainerOptions, ListContainersOptions, RemoveContainerOptions, RenameContainerOptions,
 };
-use bollard::{API_DEFAULT_VERSION, ClientVersion};
 use hyper::HeaderMap;
 use nix::sys::resource::{Resource, getrlimit};
 use serde_json::Value;
 
 use super::api::Api;
+use super::connection::version_in;
 use super::container::LABEL_IMAGE;
 use super::{messages, trial};
 
@@ -41,23 +41,12 @@ const DEVICE_RULES_SINCE: (usize, usize) = (4, 9);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Podman {
     version: (usize, usize),
-    /// The version of Docker's API that both sides speak.
-    api: (usize, usize),
 }
 
 impl Podman {
     /// `None` for any other engine.
     pub(super) fn of(headers: &HeaderMap) -> Option<Podman> {
-        let version_in = |name: &str| {
-            let mut numbers = headers.get(name)?.to_str().ok()?.split('.').map(|number| number.parse().ok());
-            Some((numbers.next()??, numbers.next()??))
-        };
-        let newest = (API_DEFAULT_VERSION.major_version, API_DEFAULT_VERSION.minor_version);
-        Some(Podman { version: version_in("libpod-api-version")?, api: version_in("api-version")?.min(newest) })
-    }
-
-    pub(super) fn api_version(self) -> ClientVersion {
-        ClientVersion { major_version: self.api.0, minor_version: self.api.1 }
+        Some(Podman { version: version_in(headers, "libpod-api-version")? })
     }
 
     /// Rules 2, 3, 4 and 6 for a container that is otherwise complete. `image` is its image as the pod names it. The error is a
@@ -209,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    const OLD: Podman = Podman { version: (4, 3), api: (1, 41) };
+    const OLD: Podman = Podman { version: (4, 3) };
 
     fn adapted(host: &Value, is_root: bool) -> Result<Value, String> {
         let mut body: ContainerCreateBody = serde_json::from_value(json!({"HostConfig": host})).unwrap();
