@@ -70,12 +70,15 @@ impl Store {
         let mut damaged = Vec::new();
         let mut by_table: BTreeMap<String, Vec<OpenedRow>> = BTreeMap::new();
         let mut lost_changes = LostChanges::default();
-        for (table, key, value) in records {
+        // Envelopes stay, and the bodies that are opened from them do not. Allocated in turns, they would leave every page half empty.
+        let decode = |row: (String, Vec<u8>, Vec<u8>)| (Envelope::decode(&row.2).map(Arc::new), row);
+        let decoded: Vec<_> = records.into_iter().map(decode).collect();
+        for (envelope, (table, key, value)) in decoded {
             if table == tables::DAMAGED {
                 lost_changes.note_quarantined(&key);
                 continue;
             }
-            match Envelope::decode(&value).and_then(|envelope| self.open(&Arc::new(envelope))) {
+            match envelope.and_then(|envelope| self.open(&envelope)) {
                 Ok(opened) => by_table.entry(table).or_default().push(((key, value), opened)),
                 Err(error) => damaged.push(damage(&table, (key, value), error.to_string())),
             }
