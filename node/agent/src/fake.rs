@@ -420,7 +420,9 @@ impl World {
             RuntimeAction::Start(spec) => Some((until_ms, spec)),
             _ => None,
         }));
+        let network = self.agent.addresses.mode;
         self.agent = Agent::new(config(), random::from_seed(2));
+        self.give(Input::Network(network));
         self.give(Input::Runtime(RuntimeEvent::Capacity(capacity())));
         self.give(Input::Slots { changed: known, removed: Vec::new() });
         self.sync();

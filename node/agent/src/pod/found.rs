@@ -48,6 +48,7 @@ impl Pod {
         // The pause container is not one of the pod's containers.
         let sandboxes = attempts.remove(SANDBOX).unwrap_or_default();
         self.resume_network(sandboxes, ctx);
+        self.network.was_found_stopped = found.iter().all(|info| info.state != ContainerState::Running);
         if !attempts.is_empty() {
             self.volumes.were_used();
         }

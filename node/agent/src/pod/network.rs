@@ -1,6 +1,7 @@
 //! A pod's own network: a pause container holds it and the others join. It starts first and stops last.
 //!
-//! A pod that began without one keeps the container engine's network until it is replaced.
+//! A pod that began without one keeps the container engine's network until it is replaced, or is found with nothing running. A pod that had
+//! one looks the same then: its pause container may have been pruned, or removed just before the daemon ended.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -29,6 +30,8 @@ const DRAIN_FOR: Duration = Duration::from_millis(500);
 pub(super) struct Own {
     /// Whether the pod began with one.
     is_own: bool,
+    /// Whether the pod was found with nothing running.
+    pub(super) was_found_stopped: bool,
     /// The pause container.
     sandbox: Option<Instance>,
     attempt: u32,
@@ -79,7 +82,11 @@ impl Pod {
     /// Requests the pod's network, or a new address for it. Returns whether containers may start.
     pub(super) fn prepare_network(&mut self, ctx: &mut Context<'_>) -> bool {
         let is_on_host = self.template.as_ref().is_none_or(|template| template.spec.host_network);
-        let has_begun = self.all().any(|container| container.ever_started || container.instances().next().is_some());
+        let has_begun = if self.network.was_found_stopped {
+            self.all().any(Container::is_active)
+        } else {
+            self.all().any(|container| container.ever_started || container.instances().next().is_some())
+        };
         if is_on_host || (has_begun && !self.network.is_own) {
             return true;
         }

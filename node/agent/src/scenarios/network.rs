@@ -138,6 +138,21 @@ fn when_a_pods_network_is_lost_its_containers_start_again_in_another() {
 }
 
 #[test]
+fn a_pod_whose_pause_container_went_while_the_machine_was_down_gets_its_network_again() {
+    for is_all_pruned in [false, true] {
+        let mut world = World::ready();
+        world.give(on("10.160.7.0/24"));
+        world.learn(mine(0));
+        world.work();
+        world.runtime.containers.retain(|id, _| !is_all_pruned && *id != sandbox(0, 0));
+        world.reboot(vec![mine(0)]);
+        world.pass(20_000);
+        assert_eq!(world.running(), [(SANDBOX.into(), 0), ("web".into(), 1)], "{is_all_pruned}");
+        assert_eq!(world.report().ip, "10.160.7.2");
+    }
+}
+
+#[test]
 fn in_another_subnet_those_alone_start_again_that_were_given_their_address_and_one_pod_after_the_other() {
     let mut world = World::ready();
     world.give(on("10.160.7.0/24"));
