@@ -110,7 +110,7 @@ class Mixed(Pair):
         """what earlier releases stored opens on ARM64"""
         self.x86.cut_power()
         # The checks start three daemons of their own.
-        self.arm.sh("skein service uninstall --delete-data; systemctl stop docker docker.socket containerd")
+        self.arm.sh("skein service uninstall --keep-data; systemctl stop docker docker.socket containerd")
         with web_server(self.site):
             self.arm.sh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q python3 faketime", limit_s=INSTALL_LIMIT_S)
         run("tar", "-cf", self.folder / "released.tar", "-C", parts.ROOT / "tests", "released")

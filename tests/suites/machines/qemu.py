@@ -16,6 +16,9 @@ NETNS = "skein-machines"
 IN_LAN = ["nsenter", f"--net=/run/netns/{NETNS}"]
 # Under emulation a boot takes minutes.
 LIMIT_S = 400
+# The pause between two looks doubles from the first to the last. A look every few seconds leaves ARM64 no time to start a container.
+FIRST_PAUSE_S = 3
+LAST_PAUSE_S = 20
 
 
 class Failure(Exception):
@@ -42,13 +45,15 @@ def run(*command: str | Path, stdin: bytes = b"", env: dict[str, str] | None = N
 def eventually(what: str, look: Callable[[], T]) -> T:
     """Tries until `look` raises no failure."""
     deadline = time.monotonic() + LIMIT_S
+    pause_s = FIRST_PAUSE_S
     while True:
         try:
             return look()
         except Failure as failure:
             if time.monotonic() > deadline:
                 raise Failure(f"{what} did not come in {LIMIT_S} s: {failure}") from failure
-        time.sleep(3)
+        time.sleep(pause_s)
+        pause_s = min(pause_s * 2, LAST_PAUSE_S)
 
 
 class Machine:
