@@ -38,6 +38,8 @@ const REMOVAL_TAG: u8 = 6;
 const BLOB_TAG: u8 = 7;
 /// The first byte of a checkpoint: its variant index in [`Body`].
 const CHECKPOINT_TAG: u8 = 9;
+/// The longest text that `memchr` finds with vector instructions alone.
+const SEARCHED_BYTES: usize = 32;
 
 /// A position in an author's sequence: boot number, then a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -326,7 +328,11 @@ impl Envelope {
 
     /// The same text as a part of the body, if that has it.
     pub(crate) fn share(&self, text: &str) -> Option<bytestring::ByteString> {
-        let start = memchr::memmem::find(&self.body, text.as_bytes())?;
+        let text = text.as_bytes();
+        // Preparing the search for a long text costs far more than the search, and its beginning is nearly always unique.
+        let first = memchr::memmem::find(&self.body, &text[..text.len().min(SEARCHED_BYTES)])?;
+        let rest = &self.body[first..];
+        let start = if rest.starts_with(text) { first } else { first + memchr::memmem::find(rest, text)? };
         self.body.slice(start..start + text.len()).try_into().ok()
     }
 
@@ -408,6 +414,16 @@ mod tests {
         assert_eq!(sign(&removal).open(&cluster), Ok(removal));
         let report = Body::Report { section: "node".into(), stamp: Hlc(5), body: vec![0; MAX_BODY_BYTES].into() };
         assert!(matches!(sign(&report).open(&cluster), Err(EnvelopeError::TooLong(_))));
+    }
+
+    #[test]
+    fn a_text_is_shared_even_if_another_begins_alike() {
+        let texts = ["one", "two", "six"].map(|end| "x".repeat(SEARCHED_BYTES) + end);
+        let body = Body::Report { section: "node".into(), stamp: Hlc(5), body: texts[..2].concat().as_bytes().into() };
+        let envelope = Envelope::unsigned(Keypair::from_secret([1; 32]).node_id(), Sequence::default(), &body);
+        assert_eq!(envelope.share(&texts[0]).as_deref(), Some(&*texts[0]));
+        assert_eq!(envelope.share(&texts[1]).as_deref(), Some(&*texts[1]));
+        assert_eq!(envelope.share(&texts[2]), None);
     }
 
     proptest! {
