@@ -48,7 +48,10 @@ impl Pod {
         // The pause container is not one of the pod's containers.
         let sandboxes = attempts.remove(SANDBOX).unwrap_or_default();
         self.resume_network(sandboxes, ctx);
-        self.network.was_found_stopped = found.iter().all(|info| info.state != ContainerState::Running);
+        let running: Vec<&ContainerInfo> = found.iter().filter(|info| info.state == ContainerState::Running).collect();
+        self.network.was_found_stopped = running.is_empty();
+        let has_lost_address = !self.ip.is_empty() && running.iter().all(|info| info.ip.is_none());
+        self.network.was_found_cut_off = has_lost_address && !running.is_empty() && !self.network.exists();
         if !attempts.is_empty() {
             self.volumes.were_used();
         }
@@ -192,6 +195,10 @@ impl Pod {
     fn note_networks(&mut self) {
         // Only the template gives their order.
         let Some(template) = &self.template else { return };
+        let on_host = template.spec.host_network;
+        if std::mem::take(&mut self.network.was_found_cut_off) && !on_host {
+            return self.replace_lost_network();
+        }
         let from = self.sidecars().next().unwrap_or(self.init.len());
         let mut sharing = self.init[from..].iter_mut().chain(&mut self.containers);
         if let Some(sandbox) = self.network.instance().filter(|sandbox| sandbox.is_running()) {
@@ -202,7 +209,6 @@ impl Pod {
             return;
         }
         let Some(first) = sharing.next() else { return };
-        let on_host = template.spec.host_network;
         let Some(first) = first.current.as_ref().filter(|first| first.is_running() && !on_host) else { return };
         for instance in sharing.filter_map(|container| container.current.as_mut()) {
             instance.joined = Some(joined(instance, first.id.attempt, first.started_at_ms));

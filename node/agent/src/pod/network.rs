@@ -2,6 +2,8 @@
 //!
 //! A pod that began without one keeps the container engine's network until it is replaced, or is found with nothing running. A pod that had
 //! one looks the same then: its pause container may have been pruned, or removed just before the daemon ended.
+//!
+//! A pod that is found running without the address that it had has lost its pause container, and starts again in a new one.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -32,6 +34,8 @@ pub(super) struct Own {
     is_own: bool,
     /// Whether the pod was found with nothing running.
     pub(super) was_found_stopped: bool,
+    /// Whether it was found running without an address, though it had reported one, and is yet to be restarted for that.
+    pub(super) was_found_cut_off: bool,
     /// The pause container.
     sandbox: Option<Instance>,
     attempt: u32,
@@ -208,6 +212,16 @@ impl Pod {
             self.network.api = Some(api);
         }
         (self.network.is_own, self.network.sandbox) = (true, Some(sandbox));
+    }
+
+    /// Restarts what runs in a network that is gone.
+    pub(super) fn replace_lost_network(&mut self) {
+        self.network.is_own = true;
+        for container in self.init.iter_mut().chain(&mut self.containers) {
+            if container.current.as_ref().is_some_and(Instance::is_running) {
+                container.must_end.get_or_insert(MustEnd::Rejoin);
+            }
+        }
     }
 
     /// The container whose network this one joins: `None` if it must wait, `Some(None)` if it joins none.

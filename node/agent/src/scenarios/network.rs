@@ -153,6 +153,34 @@ fn a_pod_whose_pause_container_went_while_the_machine_was_down_gets_its_network_
 }
 
 #[test]
+fn a_running_pod_whose_pause_container_was_removed_while_the_daemon_was_down_gets_its_network_again() {
+    let mut world = World::ready();
+    world.give(on("10.160.7.0/24"));
+    world.learn(mine(0));
+    world.work();
+    world.runtime.containers.remove(&sandbox(0, 0));
+    world.runtime.containers.values_mut().for_each(|info| info.ip = None);
+    world.restart(vec![mine(0)]);
+    world.pass(20_000);
+    assert_eq!(world.running(), [(SANDBOX.into(), 0), ("web".into(), 1)]);
+    assert_eq!(world.report().ip, "10.160.7.2");
+}
+
+#[test]
+fn a_pod_on_the_hosts_network_is_not_restarted_for_having_no_address() {
+    let spec = json!({"hostNetwork": true, "containers": [{"name": "web", "image": "web:1"}]});
+    let facts = SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) };
+    let mut world = World::ready();
+    world.give(on("10.160.7.0/24"));
+    world.learn(facts.clone());
+    world.work();
+    world.runtime.containers.values_mut().for_each(|info| info.ip = None);
+    world.restart(vec![facts]);
+    world.pass(20_000);
+    assert_eq!(world.running(), [("web".into(), 0)]);
+}
+
+#[test]
 fn in_another_subnet_those_alone_start_again_that_were_given_their_address_and_one_pod_after_the_other() {
     let mut world = World::ready();
     world.give(on("10.160.7.0/24"));
