@@ -8,6 +8,7 @@ mod checkup;
 mod custom;
 mod disks;
 pub mod drill;
+mod engine_network;
 mod exposed;
 mod machines;
 mod merge;
@@ -289,6 +290,7 @@ impl Status {
         let (mut troubles, mut others) = (machines::troubles(&facts, &machines), Vec::new());
         troubles.extend(sites::troubles(&facts));
         troubles.extend(shares::troubles(&facts));
+        troubles.extend(engine_network::troubles(&facts));
         let workloads = workloads::of(&facts, &mut others);
         let volumes = troubles::volumes(&facts);
         others.extend(troubles::of_others(&facts, &volumes));

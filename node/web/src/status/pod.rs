@@ -102,13 +102,8 @@ impl Health {
         let mut waiting = containers(pod).map(|container| text(&container["state"]["waiting"]["message"]));
         match waiting.find(|message| !message.is_empty()) {
             _ if ready["status"] == "True" => Health::plain(State::Ok, "ready"),
-            _ if is_late && status["phase"] == "Running" => Health::bad(
-                "does not get ready",
-                "it runs, but its readiness probe fails",
-                "Read its output.",
-                "skein logs",
-            ),
             Some(message) if is_late => Health::bad("does not start", message, "", WHY),
+            _ if is_late && status["phase"] == "Running" => not_ready(pod),
             None if is_stuck => Health::bad(
                 "has not started in ten minutes",
                 "its image is still being pulled, or an init container still runs",
@@ -119,6 +114,20 @@ impl Health {
             _ => Health::plain(State::Busy, "starting"),
         }
     }
+}
+
+/// The health of a pod that has run for long without getting ready.
+fn not_ready(pod: &Value) -> Health {
+    const WORD: &str = "does not get ready";
+    let specs = || elements(&pod["spec"]["initContainers"]).chain(elements(&pod["spec"]["containers"]));
+    let has = |probe: &str| specs().any(|container| container[probe].is_object());
+    let detail = match (has("readinessProbe"), has("startupProbe")) {
+        (true, true) => "it runs, but its startup or readiness probe fails",
+        (true, false) => "it runs, but its readiness probe fails",
+        (false, true) => "it runs, but its startup probe fails",
+        (false, false) => return Health::bad(WORD, text(&condition(pod, "Ready")["message"]), "", WHY),
+    };
+    Health::bad(WORD, detail, "Read its output.", "skein logs")
 }
 
 /// How far the image is that a pod waits for.

@@ -21,7 +21,8 @@ fn object(kind: &str, name: &str, owner: Option<(&str, &str)>, mut value: Value)
 }
 
 fn pod(name: &str, owner: (&str, &str), status: &Value) -> (About, Arc<Value>) {
-    object("Pod", name, Some(owner), json!({"spec": {"nodeName": "a"}, "status": status}))
+    let spec = json!({"nodeName": "a", "containers": [{"name": "app", "readinessProbe": {}}]});
+    object("Pod", name, Some(owner), json!({"spec": spec, "status": status}))
 }
 
 fn ready() -> Value {

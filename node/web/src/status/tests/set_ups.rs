@@ -39,7 +39,7 @@ fn healthy() -> Facts {
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": spec});
     let pod = json!({
         "metadata": {"labels": {"app": "web"}, "ownerReferences": owner("ReplicaSet", "web-1")}, "spec": spec,
-        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+        "status": {"phase": "Running", "podIP": "10.160.1.2", "conditions": [{"type": "Ready", "status": "True"}]},
     });
     let set = json!({"metadata": {"ownerReferences": owner("Deployment", "web")}, "spec": {"template": template}});
     let service =
@@ -171,6 +171,9 @@ const BROKEN: &[SetUp] = &[
     ("A firewall blocks the tunnel", |facts| {
         condition(facts, ["NetworkUnavailable", "False", "TunnelBlocked", "UDP 7311 from h2 to h1 seems blocked"]);
     }),
+    ("A pod began before nftables was installed", |facts| {
+        object(facts, "Pod")["status"]["podIP"] = json!("172.17.0.2")
+    }),
     ("Two sites have one relay", |facts| facts.sites.sole_relay = Some("h1".into())),
     ("A public machine was upgraded", |facts| checkup(facts, "h2").is_exposed = true),
     ("A router forwards port 80", |facts| {
@@ -242,6 +245,10 @@ const WELL: &[SetUp] = &[
         address(facts, "h1", Some("no machine is on its network"), true);
         address(facts, "h2", None, false);
     }),
+    ("a pod is on its host's network", |facts| {
+        object(facts, "Pod")["spec"]["hostNetwork"] = json!(true);
+        object(facts, "Pod")["status"]["podIP"] = json!("192.168.1.10");
+    }),
     ("a large disk has room", |facts| checkup(facts, "h1").disk = Some(Fill::new(4 << 40, 92))),
     ("a backup is running", |facts| back_up(facts, 7, None)),
     ("a write was refused long ago", |facts| refuse(facts, "2026-01-01T00:07:00Z")),
@@ -300,6 +307,22 @@ fn a_pod_on_the_side_without_a_majority_is_not_said_to_start() {
         object(facts, "Pod")["status"] = json!({"phase": "Running", "reason": "WaitingForLease"});
     });
     assert_eq!((status.workloads[0].word.as_str(), status.troubles.len()), ("waiting for a majority", 1));
+}
+
+#[test]
+fn only_a_probe_that_a_pod_has_is_said_to_fail() {
+    let cases = [
+        ("startupProbe", "It runs, but its startup probe fails."),
+        ("livenessProbe", "Containers with unready status: [app]."),
+    ];
+    for (probe, detail) in cases {
+        let mut facts = healthy();
+        let pod = object(&mut facts, "Pod");
+        pod["spec"]["containers"][0][probe] = json!({});
+        pod["status"]["conditions"][0] =
+            json!({"type": "Ready", "status": "False", "message": "containers with unready status: [app]"});
+        assert_eq!(Status::of(facts).troubles[0].detail, detail);
+    }
 }
 
 #[test]
