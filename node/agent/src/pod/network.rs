@@ -34,7 +34,7 @@ pub(super) struct Own {
     is_own: bool,
     /// Whether the pod was found with nothing running.
     pub(super) was_found_stopped: bool,
-    /// Whether it was found running without an address, though it had reported one, and is yet to be restarted for that.
+    /// Whether its containers run without the address that it reported, and are yet to be restarted for that.
     pub(super) was_found_cut_off: bool,
     /// The pause container.
     sandbox: Option<Instance>,

@@ -172,7 +172,7 @@ const BROKEN: &[SetUp] = &[
         condition(facts, ["NetworkUnavailable", "False", "TunnelBlocked", "UDP 7311 from h2 to h1 seems blocked"]);
     }),
     ("A pod began before nftables was installed", |facts| {
-        object(facts, "Pod")["status"]["podIP"] = json!("172.17.0.2")
+        object(facts, "Pod")["status"]["podIP"] = json!("172.17.0.2");
     }),
     ("Two sites have one relay", |facts| facts.sites.sole_relay = Some("h1".into())),
     ("A public machine was upgraded", |facts| checkup(facts, "h2").is_exposed = true),
