@@ -9,6 +9,7 @@ use skein_model::runtime::network::SANDBOX;
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerState, Exit};
 use skein_model::status::{ContainerPhase, ContainerStatus, Phase, PodStatus};
 
+use super::network::Found;
 use super::storage::{EVICTED, Storage};
 use super::{Admission, At, Pod};
 use crate::Context;
@@ -49,9 +50,12 @@ impl Pod {
         let sandboxes = attempts.remove(SANDBOX).unwrap_or_default();
         self.resume_network(sandboxes, ctx);
         let running: Vec<&ContainerInfo> = found.iter().filter(|info| info.state == ContainerState::Running).collect();
-        self.network.was_found_stopped = running.is_empty();
         let has_lost_address = !self.ip.is_empty() && running.iter().all(|info| info.ip.is_none());
-        self.network.was_found_cut_off = has_lost_address && !running.is_empty() && !self.network.exists();
+        self.network.found = if running.is_empty() {
+            Some(Found::Stopped)
+        } else {
+            (has_lost_address && !self.network.exists()).then_some(Found::CutOff)
+        };
         if !attempts.is_empty() {
             self.volumes.were_used();
         }
@@ -196,7 +200,7 @@ impl Pod {
         // Only the template gives their order.
         let Some(template) = &self.template else { return };
         let on_host = template.spec.host_network;
-        if std::mem::take(&mut self.network.was_found_cut_off) && !on_host {
+        if self.network.found.take_if(|found| *found == Found::CutOff).is_some() && !on_host {
             return self.replace_lost_network();
         }
         let from = self.sidecars().next().unwrap_or(self.init.len());

@@ -32,10 +32,8 @@ const DRAIN_FOR: Duration = Duration::from_millis(500);
 pub(super) struct Own {
     /// Whether the pod began with one.
     is_own: bool,
-    /// Whether the pod was found with nothing running.
-    pub(super) was_found_stopped: bool,
-    /// Whether its containers run without the address that it reported, and are yet to be restarted for that.
-    pub(super) was_found_cut_off: bool,
+    /// `None` unless the pod was taken over from the engine, and something was amiss.
+    pub(super) found: Option<Found>,
     /// The pause container.
     sandbox: Option<Instance>,
     attempt: u32,
@@ -48,6 +46,15 @@ pub(super) struct Own {
     /// Until when it keeps serving while terminating.
     drain_until: Option<Instant>,
     retry: Backoff,
+}
+
+/// What was amiss with a pod that was taken over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// Nothing of it was running.
+    Stopped,
+    /// Its containers run without the address that it reported, and are yet to be restarted for that.
+    CutOff,
 }
 
 impl Own {
@@ -86,7 +93,7 @@ impl Pod {
     /// Requests the pod's network, or a new address for it. Returns whether containers may start.
     pub(super) fn prepare_network(&mut self, ctx: &mut Context<'_>) -> bool {
         let is_on_host = self.template.as_ref().is_none_or(|template| template.spec.host_network);
-        let has_begun = if self.network.was_found_stopped {
+        let has_begun = if self.network.found == Some(Found::Stopped) {
             self.all().any(Container::is_active)
         } else {
             self.all().any(|container| container.ever_started || container.instances().next().is_some())
