@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use skein_model::runtime::ContainerRef;
+use tokio::time::Instant;
 
 use super::docker::DockerEngine;
 use super::{Backend, RuntimeHandle};
@@ -31,6 +32,12 @@ impl RuntimeHandle {
             let Some(engine) = self.engine() else { return Ok(()) };
             engine.try_start().await
         })
+    }
+
+    /// When the engine last started a container.
+    #[must_use]
+    pub fn last_start(&self) -> Option<Instant> {
+        self.engine()?.last_start()
     }
 
     /// The containers whose processes are there, without asking the engine.

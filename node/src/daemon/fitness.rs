@@ -30,7 +30,7 @@ mod pressure;
 const ROUND: Duration = Duration::from_secs(2);
 /// After how long a trial that has not ended counts as hung. It goes on, and the grace period is counted from its start.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
-/// How long the engine may take to start a container before that counts as a refusal.
+/// How long a trial may last without any container starting, before that counts as a refusal.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the devices and programs for mounts are looked for.
 const MOUNTS_ROUND: Duration = Duration::from_secs(10);
@@ -82,23 +82,30 @@ impl Board {
         trial.await
     }
 
-    /// Awaits the engine's trial start, and notes a refusal while it takes too long. Given up and begun again, it would never end on a
-    /// slow machine, and take the time that pods need to start.
+    /// Awaits the engine's trial start, and notes a refusal while it has started nothing for `limit`.
+    ///
+    /// The trial is not given up: begun again, it would never end on a slow machine, and take the time that pods need to start. And any
+    /// start counts, or a slow machine would lose its pods just before they are ready, perhaps to one that is as slow.
     async fn await_start(
         &self,
         limit: Duration,
-        start: impl Future<Output = Result<(), String>>,
+        trial: impl Future<Output = Result<(), String>>,
+        last_start: impl Fn() -> Option<Instant>,
     ) -> Option<(Failure, String)> {
         let refusal = |why: &str| (Failure::Refusing, format!("its container engine starts no container: {why}"));
-        let begun = Instant::now();
-        let mut start = std::pin::pin!(start);
-        let started = if let Ok(started) = timeout(limit, &mut start).await {
-            started
-        } else {
-            self.note(Part::Engine, Some(refusal("it takes too long")), begun);
-            start.await
-        };
-        started.err().map(|why| refusal(&why))
+        let mut since = Instant::now();
+        let mut trial = std::pin::pin!(trial);
+        loop {
+            if let Ok(started) = timeout(ROUND, &mut trial).await {
+                return started.err().map(|why| refusal(&why));
+            }
+            if let Some(started_at) = last_start().filter(|started_at| *started_at > since) {
+                since = started_at;
+                self.note(Part::Engine, None, since);
+            } else if since.elapsed() >= limit {
+                self.note(Part::Engine, Some(refusal("it takes too long")), since);
+            }
+        }
     }
 }
 
@@ -140,7 +147,7 @@ async fn watch_engine(runtime: &RuntimeHandle, board: &Board) {
         let begun = Instant::now();
         let finding = match board.await_trial(&parts, runtime.ping()).await {
             Err(why) => Some((Failure::Absent, why)),
-            Ok(()) => board.await_start(START_TIMEOUT, runtime.try_start()).await,
+            Ok(()) => board.await_start(START_TIMEOUT, runtime.try_start(), || runtime.last_start()).await,
         };
         board.note(Part::Engine, finding, begun);
         sleep(ROUND).await;
@@ -192,14 +199,19 @@ async fn watch_mounts(keeps_copies: bool, board: &Board) {
 mod tests {
     use super::*;
 
+    /// Awaits a slow trial, which ends with the next note. Returns whether the engine then counts as refusing.
+    async fn is_refusing_during_a_trial(board: &Board, last_start: impl Fn() -> Option<Instant>) -> bool {
+        let mut notes = board.0.subscribe();
+        let trial = async { notes.changed().await.map_err(|error| error.to_string()) };
+        assert_eq!(board.await_start(Duration::ZERO, trial, last_start).await, None);
+        board.0.borrow().faults.values().any(|(fault, _)| fault.failure == Failure::Refusing)
+    }
+
     #[tokio::test]
-    async fn a_slow_start_is_reported_and_may_still_succeed() {
+    async fn a_slow_trial_is_a_refusal_only_until_any_container_starts() {
         let board = Board::default();
-        let slow = async {
-            let is_refusing =
-                |found: &Found| found.faults.values().any(|(fault, _)| fault.failure == Failure::Refusing);
-            board.0.subscribe().wait_for(is_refusing).await.map(drop).map_err(|error| error.to_string())
-        };
-        assert_eq!(board.await_start(Duration::ZERO, slow).await, None);
+        let before_the_trial = Instant::now();
+        assert!(is_refusing_during_a_trial(&board, || Some(before_the_trial)).await);
+        assert!(!is_refusing_during_a_trial(&board, || Some(Instant::now())).await);
     }
 }

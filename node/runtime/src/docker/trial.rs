@@ -30,6 +30,8 @@ pub(super) struct Trials(Mutex<State>);
 struct State {
     /// When the first start began, or the first removal failed, since the last start that succeeded.
     unproven_since: Option<Instant>,
+    /// When the last start succeeded.
+    last_start: Option<Instant>,
     /// The first process of each container, and when the kernel says that it started: a pid may be used again.
     processes: BTreeMap<ContainerRef, (i64, u64)>,
     /// Where the engine keeps its images and containers.
@@ -50,7 +52,11 @@ impl Trials {
     /// Notes a start, and whether it succeeds.
     pub(super) async fn observe<T, E>(&self, start: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         self.suspect();
-        start.await.inspect(|_| self.state().unproven_since = None)
+        let started = start.await?;
+        let mut state = self.state();
+        state.unproven_since = None;
+        state.last_start = Some(Instant::now());
+        Ok(started)
     }
 
     pub(super) fn note_process(&self, id: &ContainerRef, pid: i64) {
@@ -89,6 +95,11 @@ impl DockerEngine {
         remove(&docker, &name).await?;
         let started = self.trials.observe(start_pause(&docker, &name, &self.importing)).await;
         started.and(remove(&docker, &name).await)
+    }
+
+    /// When it last started a container, be that a pod's or a trial's.
+    pub(crate) fn last_start(&self) -> Option<Instant> {
+        self.trials.state().last_start
     }
 
     /// The containers whose first processes are still there.
