@@ -19,7 +19,7 @@ pub use create::{create, create_prepared, owner};
 pub use modify::{patch, replace};
 pub(super) use pod::write_record;
 pub use submit::{DURABILITY_HEADER, REQUEST_ID_HEADER, send};
-pub(super) use submit::{edits, manager, random_bytes, send_as, submit};
+pub(super) use submit::{check_state_limit, edits, manager, random_bytes, send_as, submit};
 pub use update::{After, update};
 pub use version::lock;
 pub(super) use version::{is_current, until_shown_again, wait_to_see};

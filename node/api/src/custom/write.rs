@@ -179,8 +179,9 @@ impl Request<'_> {
             None => NameKey::root(&kind, &object.name),
         };
         let edits = self.edits(&Stored::empty(name.with_incarnation(1)), &Value::Null, &new, true).await?;
+        let op = WriteOp::Create { name, edits };
         if !dry_run {
-            let Attempt::Done((reply, shown)) = self.send(&object, WriteOp::Create { name, edits }).await? else {
+            let Attempt::Done((reply, shown)) = self.send(&object, op).await? else {
                 return Ok(Attempt::LostRace);
             };
             warnings.extend(reply.warnings);
@@ -188,6 +189,7 @@ impl Request<'_> {
         } else if shell.backend.get(object).await?.is_some() {
             return Ok(Attempt::LostRace);
         } else {
+            write::check_state_limit(shell, self.asked, &op).await?;
             self.served().show(&mut new);
             new["metadata"]["creationTimestamp"] = rfc3339(now_ms()).into();
             new["metadata"]["generation"] = json!(1);
@@ -216,13 +218,14 @@ impl Request<'_> {
         let (key, if_heads) = (current.stored.key().clone(), Some(current.stored.heads().to_vec()));
         let is_finished = live["metadata"]["deletionTimestamp"].is_string()
             && new["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty);
+        let is_change = is_finished || !edits.is_empty();
+        let op = if is_finished { WriteOp::Delete { key, if_heads } } else { WriteOp::Edit { key, edits, if_heads } };
         if dry_run {
+            write::check_state_limit(self.shell, self.asked, &op).await?;
             let [before, after] = [live, &new].map(|it| stored::body_of(it, self.served().version().has_status));
             let generation = live["metadata"]["generation"].as_u64().unwrap_or(0) + u64::from(before != after);
             new["metadata"]["generation"] = generation.into();
-        } else if is_finished || !edits.is_empty() {
-            let op =
-                if is_finished { WriteOp::Delete { key, if_heads } } else { WriteOp::Edit { key, edits, if_heads } };
+        } else if is_change {
             let Attempt::Done((reply, shown)) = self.send(&self.object(&self.name), op).await? else {
                 return Ok(Attempt::LostRace);
             };

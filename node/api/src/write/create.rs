@@ -15,7 +15,7 @@ use skein_model::request::WriteOp;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
 
-use super::submit::{edits, random_bytes, send_as};
+use super::submit::{check_state_limit, edits, random_bytes, send_as};
 use super::{Change, preview};
 use crate::access::{escalate, pod_account, strict};
 use crate::admit::{built_in, configured, pods, templates};
@@ -114,7 +114,7 @@ pub async fn create_prepared(
     prepared.warnings.extend(strict::admit(shell, &target, &prepared.object).await?);
     super::pod::check_name_is_free(shell, &target).await?;
     if prepared.dry_run {
-        return Box::pin(dry_create(shell, asked, &target, prepared, change)).await;
+        return Box::pin(dry_create(shell, asked, &target, name, prepared, change)).await;
     }
     // Derived objects exist without being written, and events are stored under other names.
     if (derived::may_be_derived(resource) || events::is_event(resource))
@@ -205,6 +205,7 @@ async fn dry_create(
     shell: &Shell,
     asked: &ApiRequest<'_>,
     target: &Target,
+    name: NameKey,
     prepared: Prepared,
     change: Change,
 ) -> Result<Answer, Status> {
@@ -215,6 +216,7 @@ async fn dry_create(
     edits.extend(change.notes);
     let mut object = preview::created(shell, target, prepared.object, preview::NO_UID).await?;
     preview::set_managers(asked, target.resource, &mut object, Authored::default(), (&edits, change.operation));
+    check_state_limit(shell, asked, &WriteOp::Create { name, edits }).await?;
     let shown = convert::from_stored(target.resource, &object);
     let mut answer = json_answer(StatusCode::CREATED, shown.as_ref().unwrap_or(&object));
     add_warnings(answer.headers_mut(), &prepared.warnings);

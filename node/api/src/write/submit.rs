@@ -35,6 +35,16 @@ pub(crate) async fn send_as(
     submit(shell, asked, op, operation).await?.map_err(|error| refused(target.resource, target.name(), &error))
 }
 
+/// Refuses a write that would add to a full state. A dry run calls this too, since it submits nothing.
+pub(crate) async fn check_state_limit(shell: &Shell, request: &ApiRequest<'_>, op: &WriteOp) -> Result<(), Status> {
+    let call = request.call;
+    if crate::history::is_restoring() || crate::admit::is_own(call) || call.path().ends_with("/status") {
+        return Ok(());
+    }
+    let admitted = shell.backend.admit_size(op).await?;
+    admitted.map_err(|full| Status::new(507, "InsufficientStorage", full.to_string()))
+}
+
 /// Submits a write to the node. The inner error is its refusal.
 pub(crate) async fn submit(
     shell: &Shell,
@@ -42,10 +52,7 @@ pub(crate) async fn submit(
     op: WriteOp,
     operation: Operation,
 ) -> Result<Result<WriteReply, WriteError>, Status> {
-    if !crate::history::is_restoring() && !crate::admit::is_own(asked.call) && !asked.call.path().ends_with("/status") {
-        let admitted = shell.backend.admit_size(&op).await?;
-        admitted.map_err(|full| Status::new(507, "InsufficientStorage", full.to_string()))?;
-    }
+    check_state_limit(shell, asked, &op).await?;
     let mut request = WriteRequest {
         op,
         durability: durability(asked.call)?,

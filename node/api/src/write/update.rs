@@ -11,7 +11,7 @@ use skein_kube::status::Status;
 use skein_model::objects::data;
 use skein_model::request::WriteOp;
 
-use super::submit::{edits, send_as};
+use super::submit::{check_state_limit, edits, send_as};
 use super::{Change, pod, preview, taints};
 use crate::access::{escalate, strict};
 use crate::admit::{built_in, configured, pods, templates};
@@ -105,6 +105,7 @@ pub async fn update(
         if let Some((_, authored)) = shell.backend.authored(target.object.clone()).await? {
             preview::set_managers(asked, resource, object.value.make_mut(), authored, (&edits, operation));
         }
+        check_state_limit(shell, asked, &WriteOp::Edit { key, edits, if_heads }).await?;
         return Ok(After { object, warnings });
     }
     let op = match (finished, edits.is_empty()) {
