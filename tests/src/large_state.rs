@@ -1,10 +1,12 @@
 //! Fills a cluster with Secrets or ConfigMaps whose values follow from their names, and reads them all back.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::api::Api;
+use crate::daemon::Start;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::manifests::core;
 
@@ -86,5 +88,33 @@ impl Objects {
             next.clone_into(&mut token);
         }
         ensure(number == self.count, || format!("{number} of {} were listed", self.count))
+    }
+}
+
+/// A folder for backups, and a file with their passphrase.
+#[derive(Debug)]
+pub struct BackupFolder {
+    folder: PathBuf,
+    passphrase_file: PathBuf,
+}
+
+impl BackupFolder {
+    /// Puts both into a directory.
+    ///
+    /// # Errors
+    /// When that cannot be written.
+    pub fn new(directory: &Path) -> Outcome<Self> {
+        let passphrase_file = directory.join("backup-passphrase");
+        std::fs::write(&passphrase_file, "correct horse")?;
+        Ok(BackupFolder { folder: directory.join("backups"), passphrase_file })
+    }
+
+    /// Runs a command that ends with `--to` or `--from`, and returns what it prints.
+    ///
+    /// # Errors
+    /// When it fails.
+    pub fn skein(&self, start: &Start, command: &[&str]) -> Outcome<String> {
+        let (folder, file) = (self.folder.to_string_lossy(), self.passphrase_file.to_string_lossy());
+        start.skein_output(&[command, &[&folder, "--backup-passphrase-file", &file]].concat())
     }
 }

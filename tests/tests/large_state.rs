@@ -3,23 +3,39 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use skein_tests::api::Api;
 use skein_tests::cluster::Cluster;
 use skein_tests::daemon::Start;
 use skein_tests::failure::{Outcome, ensure};
 use skein_tests::lab::Lab;
-use skein_tests::large_state::Objects;
+use skein_tests::large_state::{BackupFolder, Objects};
 use skein_tests::manifests::{apps, core, sleeper};
 use skein_tests::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+const NOTES: &str = "/apis/example.com/v1/namespaces/default/notes";
 
 fn skein(cluster: &mut Cluster, number: usize, arguments: &[&str]) -> Outcome<String> {
     let output = cluster.daemon(number).start().skein(arguments)?;
     Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
+/// Deletes the first object and overwrites the last, and brings both back from a backup.
+fn back_up_and_restore(cluster: &mut Cluster, objects: &Objects) -> Outcome<()> {
+    let folder = BackupFolder::new(cluster.lab().directory())?;
+    let start = cluster.daemon(2).start().clone();
+    folder.skein(&start, &["backup", "--to"])?;
+    let (api, last) = (cluster.api(2), Objects::name(objects.count - 1));
+    api.delete(&format!("{}/{}", objects.path(), Objects::name(0)))?;
+    api.patch(&format!("{}/{last}", objects.path()), &json!({"data": {"value": objects.value(0)}}))?;
+    let printed = folder.skein(&start, &["restore", "-n", "default", "--yes", "--from"])?;
+    let is_replaced = printed.contains(&format!("replace Secret default/{last} (data.value)"));
+    ensure(is_replaced && !printed.contains(&Objects::name(1)), || printed.clone())?;
+    objects.check(&api, 500)
+}
+
 #[test]
-fn values_on_disk_are_joined_listed_watched_rotated_and_undone() -> Outcome<()> {
+fn values_on_disk_are_joined_listed_watched_undone_restored_and_rotated() -> Outcome<()> {
     let objects = Objects { kind: "Secret", count: 40, bytes: 600 << 10 };
     let mut cluster = Cluster::form(Lab::build(0, 2)?, 1)?;
     objects.create(&cluster.api(1))?;
@@ -57,6 +73,9 @@ fn values_on_disk_are_joined_listed_watched_rotated_and_undone() -> Outcome<()> 
         cluster.api(1).create(&objects.path(), &objects.manifest(last - 1))?;
     }
 
+    equal(&cluster)?;
+    back_up_and_restore(&mut cluster, &objects)?;
+
     cluster.daemon(1).start().skein_output(&["rotate"])?;
     cluster.refresh_credentials(1, &[1, 2])?;
     equal(&cluster)?;
@@ -67,6 +86,41 @@ fn values_on_disk_are_joined_listed_watched_rotated_and_undone() -> Outcome<()> 
     objects.check(&cluster.api(2), 500)
 }
 
+/// Defines a custom kind, and creates the object `first` of it.
+fn create_note(api: &Api) -> Outcome<()> {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"text": {"type": "string"}}}});
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "notes.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Namespaced", "names": {"plural": "notes", "kind": "Note"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    eventually("the definition", TIMEOUT, || api.create(definitions, &definition))?;
+    eventually("the note", TIMEOUT, || api.create(NOTES, &note("first"))).map(drop)
+}
+
+fn note(name: &str) -> Value {
+    json!({"apiVersion": "example.com/v1", "kind": "Note", "metadata": {"name": name}})
+}
+
+/// Checks that a full state refuses what adds, of a built-in kind and of a custom one.
+fn refuses_additions(api: &Api, config_map: &str, query: &str) -> Outcome<()> {
+    let maps = core("default", "configmaps");
+    let text = "x".repeat(10_000);
+    let answers = [
+        api.create(&format!("{maps}{query}"), &json!({"metadata": {"name": "small"}})),
+        api.patch(&format!("{config_map}{query}"), &json!({"data": {"more": text}})),
+        api.create(&format!("{NOTES}{query}"), &note("second")),
+        api.patch(&format!("{NOTES}/first{query}"), &json!({"text": text})),
+    ];
+    let is_refused = answers.map(|answer| answer.is_err_and(|failure| failure.to_string().contains("state-limit")));
+    ensure(is_refused == [true; 4], || format!("refused with `{query}`: {is_refused:?}"))?;
+    api.patch(&format!("{NOTES}/first{query}"), &json!({"text": "short"})).map(drop)
+}
+
 #[test]
 fn a_full_state_refuses_what_adds_and_nothing_else() -> Outcome<()> {
     let limited = |host: &_| Start::on(host).with("state-limit", "1Mi");
@@ -74,6 +128,7 @@ fn a_full_state_refuses_what_adds_and_nothing_else() -> Outcome<()> {
     let (api, objects) = (cluster.api(1), Objects { kind: "ConfigMap", count: 3, bytes: 300 << 10 });
     api.create(&apps("default", "deployments"), &sleeper("web", 1))?;
     objects.create(&api)?;
+    create_note(&api)?;
     let shows = |cluster: &mut Cluster, text: &str, wanted: bool| {
         eventually(text, TIMEOUT, || {
             let status = skein(cluster, 2, &["status"])?;
@@ -90,8 +145,8 @@ fn a_full_state_refuses_what_adds_and_nothing_else() -> Outcome<()> {
     let (code, _, refusal) = cluster.run_kubectl(2, &["create", "configmap", "small"], "")?;
     ensure(code != 0 && refusal.contains("holds 1.2 MiB and is limited to 1.0 MiB"), || refusal.clone())?;
     let first = format!("{}/{}", objects.path(), Objects::name(0));
-    let grown = api.patch(&first, &json!({"data": {"more": objects.value(9)}})).map(drop);
-    ensure(grown.as_ref().is_err_and(|failure| failure.to_string().contains("state-limit")), || format!("{grown:?}"))?;
+    refuses_additions(&api, &first, "?dryRun=All")?;
+    refuses_additions(&api, &first, "")?;
     api.patch(&first, &json!({"data": {"value": objects.value(9)}}))?;
     cluster.kubectl_output(1, &["scale", "deployment/web", "--replicas=2"], "")?;
     cluster.kubectl_output(1, &["rollout", "status", "deployment/web", "--timeout=60s"], "")?;

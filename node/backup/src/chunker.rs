@@ -2,12 +2,16 @@
 
 use std::io;
 
+use tokio::sync::mpsc;
+
 /// The largest chunk, in bytes. An extent of a replicated volume is one chunk.
 pub(crate) const MAX_CHUNK_BYTES: usize = 4 << 20;
 /// The smallest chunk but for a stream's last, in bytes.
 const MIN_CHUNK_BYTES: usize = 256 << 10;
 /// A chunk ends where this many leading bits of the hash are zero: on average 512 KiB after the minimum.
 const BOUNDARY_BITS: u32 = 19;
+/// How many chunks may wait for their receiver.
+pub(crate) const CHUNKS_AHEAD: usize = 2;
 
 /// One SplitMix64 output per byte value. Changing it would make the next backup send everything again.
 static GEAR: [u64; 256] = {
@@ -23,14 +27,14 @@ static GEAR: [u64; 256] = {
 };
 
 /// A writer that hands chunks to a function. `flush` ends the last one.
-pub(crate) struct Chunker<F> {
+struct Chunker<F> {
     chunk: Vec<u8>,
     hash: u64,
     emit: F,
 }
 
 impl<F: FnMut(Vec<u8>) -> io::Result<()>> Chunker<F> {
-    pub(crate) fn new(emit: F) -> Self {
+    fn new(emit: F) -> Self {
         Chunker { chunk: Vec::new(), hash: 0, emit }
     }
 }
@@ -58,16 +62,11 @@ impl<F: FnMut(Vec<u8>) -> io::Result<()>> io::Write for Chunker<F> {
     }
 }
 
-/// The chunks of bytes that are in memory.
-pub(crate) fn split(bytes: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-    let mut chunks = Vec::new();
-    let mut chunker = Chunker::new(|chunk| {
-        chunks.push(chunk);
-        Ok(())
-    });
-    io::Write::write_all(&mut chunker, bytes)?;
-    io::Write::flush(&mut chunker)?;
-    Ok(chunks)
+/// A writer for a blocking thread, and the chunks that it makes. It waits for their receiver, and fails once that is gone.
+pub(crate) fn channel() -> (impl io::Write + Send, mpsc::Receiver<Vec<u8>>) {
+    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let send = move |chunk| sender.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into());
+    (Chunker::new(send), chunks)
 }
 
 #[cfg(test)]
@@ -75,6 +74,17 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::tests::noise;
+
+    fn split(bytes: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+        let mut chunks = Vec::new();
+        let mut chunker = Chunker::new(|chunk| {
+            chunks.push(chunk);
+            Ok(())
+        });
+        io::Write::write_all(&mut chunker, bytes)?;
+        io::Write::flush(&mut chunker)?;
+        Ok(chunks)
+    }
 
     #[test]
     fn an_insertion_changes_few_chunks() {

@@ -4,6 +4,7 @@
 //! So it is left out as a *gap*, which fails the backup by name.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -170,11 +171,8 @@ async fn send(
     }
     note_claims(&mut state, &volumes);
     volumes.retain(|volume| !volume.is_absent());
-    let (objects, mut ids) = (state.objects.len(), Vec::new());
-    let encode = move || chunker::split(&serde_json::to_vec(&state).map_err(Error::other)?).map_err(Error::other);
-    for chunk in blocking(encode).await? {
-        ids.push(uploads.add(chunk).await?);
-    }
+    let objects = state.objects.len();
+    let ids = send_state(uploads, state).await?;
     uploads.wait_for_all_but(0).await?;
     let summary = Summary {
         name: format!("{}-{}", name_after(&backups, now_ms), hex::encode(random::<2>()?)),
@@ -186,6 +184,22 @@ async fn send(
     };
     let notes = Notes { only: options.volumes.clone(), gaps, images, left_out, is_extra: false };
     Ok(Manifest { summary, state: ids, volumes, notes })
+}
+
+/// Sends the state while it is encoded, so that only one object's large values are in memory at a time.
+async fn send_state(uploads: &mut Uploads<'_>, state: State) -> Result<Vec<ChunkId>> {
+    let (mut chunker, mut chunks) = chunker::channel();
+    let encoding = tokio::task::spawn_blocking(move || {
+        serde_json::to_writer(&mut chunker, &state)?;
+        chunker.flush()
+    });
+    let mut ids = Vec::new();
+    while let Some(chunk) = chunks.recv().await {
+        ids.push(uploads.add(chunk).await?);
+    }
+    // The chunks also end when the encoding fails.
+    encoding.await.map_err(Error::other)?.map_err(Error::other)?;
+    Ok(ids)
 }
 
 /// What the user may expect in this backup, and will not find there.

@@ -2,9 +2,11 @@
 //!
 //! A backup holds what users wrote. Controllers derive the rest again, so nothing in it names a uid or a placement.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 use skein_values::compose::ONE_OFF_LABEL;
 use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
@@ -24,13 +26,20 @@ const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// Kinds that describe machines or moments, or whose data no backup holds.
 const LEFT_OUT: [&str; 6] = ["ControllerRevision", "Event", "Lease", "Node", "VolumeSnapshot", "VolumeSnapshotContent"];
 
-/// One object.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+/// Reads the client-settable fields of a Secret or ConfigMap, as they were when the state was captured. It may wait for a disk.
+pub type Loader = Arc<dyn Fn() -> Value + Send + Sync>;
+
+/// One object. It is always serialized [whole](Object::whole).
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Object {
     /// The API path at which it is created, such as `/api/v1/namespaces/shop/secrets`.
     pub collection: String,
     /// Its fields, with `apiVersion`, `kind`, name and namespace. Owners are named without their uids.
     pub value: Value,
+    /// Set if `value` has empty strings in place of large values, since all of those together may not fit in memory.
+    #[serde(skip)]
+    pub loader: Option<Loader>,
     /// Its `managedFields`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub managers: Vec<Value>,
@@ -73,6 +82,19 @@ pub struct Object {
     /// Whether it is a claim that is marked as waiting for a restore. Not stored.
     #[serde(skip)]
     pub is_restoring: bool,
+}
+
+impl Serialize for Object {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // The derived function, which `remote` has made an inherent one.
+        Object::serialize(&self.whole(), serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Object {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Object::deserialize(deserializer)
+    }
 }
 
 impl Object {
@@ -120,6 +142,7 @@ impl Object {
         Some(Object {
             collection: format!("{collection}/{plural}"),
             value,
+            loader: None,
             managers: Vec::new(),
             had_data: None,
             node: None,
@@ -154,6 +177,23 @@ impl Object {
         object.status = status.filter(|_| kind != DEFINITION);
         object.custom_kind = Some(kind);
         Some(object)
+    }
+
+    /// The object with its large values.
+    pub(crate) fn whole(&self) -> Cow<'_, Object> {
+        let Some(load) = &self.loader else { return Cow::Borrowed(self) };
+        let mut value = load();
+        // What `of` and `name_owners` have done to the fields.
+        remove(&mut value, "/metadata", &["ownerReferences"]);
+        for field in ["apiVersion", "kind"] {
+            value[field] = self.value[field].clone();
+        }
+        for field in ["name", "namespace", "ownerReferences"] {
+            if let Some(own) = self.value["metadata"].get(field) {
+                value["metadata"][field] = own.clone();
+            }
+        }
+        Cow::Owned(Object { value, loader: None, ..self.clone() })
     }
 
     /// Its kind, such as `Deployment`, or `Widget.example.com` for a custom one.

@@ -9,10 +9,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::chunker::{Chunker, MAX_CHUNK_BYTES};
+use crate::chunker::{self, MAX_CHUNK_BYTES};
 use crate::cluster::Stream;
 use crate::error::{Error, Result, blocking};
 use crate::folder;
@@ -41,8 +40,6 @@ const MAX_ANSWER_BYTES: u32 = 32 << 20;
 const ANSWER_LIMIT: Duration = Duration::from_secs(300);
 /// How long a snapshot is kept without a request. It waits while the volumes before it are sent.
 const IDLE_LIMIT: Duration = Duration::from_secs(48 * 3600);
-/// How many chunks of a folder are packed ahead.
-const CHUNKS_AHEAD: usize = 2;
 
 /// A snapshot of a replicated volume, which lasts until it is dropped. Its methods block.
 pub trait Snapshot: Send {
@@ -118,9 +115,8 @@ async fn serve_image(
 }
 
 async fn serve_folder(stream: &mut Pipe, path: PathBuf, pause: Pause) -> Result<()> {
-    let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
-    let send = move |chunk| sender.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into());
-    let packing = tokio::task::spawn_blocking(move || folder::pack(&path, pause, Chunker::new(send)));
+    let (chunker, mut chunks) = chunker::channel();
+    let packing = tokio::task::spawn_blocking(move || folder::pack(&path, pause, chunker));
     while let Some(chunk) = chunks.recv().await {
         answer(stream, OK, &chunk).await?;
         if !matches!(request(stream).await, Some((NEXT, _))) {

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::daemon::{self, Start};
 use crate::failure::{Outcome, ensure};
 use crate::lab::Lab;
-use crate::large_state::Objects;
+use crate::large_state::{BackupFolder, Objects};
 use crate::process;
 use crate::steps::say;
 use crate::wait::eventually;
@@ -101,12 +101,15 @@ pub fn small_node() -> Outcome<String> {
     let status = String::from_utf8_lossy(&start.skein(&["status"])?.stdout).into_owned();
     ensure(status.contains("2 machines") && !status.contains("short of memory"), || status.clone())?;
     lap();
+    BackupFolder::new(cluster.lab().directory())?.skein(&start, &["backup", "--to"])?;
+    let backed_up = lap();
     restart(&mut cluster)?;
     let restarted = lap();
     LARGE_STATE.check(&cluster.api(2), PAGE)?;
     let used = short(private_mb(&mut cluster, 2)?);
     Ok(format!(
-        "Within 512 MB, a node joins 1 GB in {joined} s, lists it in {listed} s, restarts in {restarted} s, and uses {used} MB.\n"
+        "Within 512 MB, a node joins 1 GB in {joined} s, lists it in {listed} s, backs it up in {backed_up} s, restarts in \
+         {restarted} s, and uses {used} MB.\n"
     ))
 }
 

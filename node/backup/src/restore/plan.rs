@@ -243,7 +243,7 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
             continue;
         };
         keep_addresses(&mut object, live);
-        let fields = differences(&object.value, &live.value);
+        let fields = differences(&object.value, &live.whole().value);
         if fields.is_empty() || lists_credentials(&object) {
             continue;
         } else if now.locks.contains(&live.uid) {

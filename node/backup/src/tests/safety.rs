@@ -199,3 +199,40 @@ async fn fields_return_to_their_managers() {
     assert_eq!(empty.log.take(), ["POST Secret?fieldManager=my%20tool", "PATCH Secret/login"]);
     assert_eq!(empty.bodies.lock().unwrap()[1]["metadata"]["managedFields"], json!(managers));
 }
+
+/// A Secret whose value is read only when it is needed. One of its owners is in the shop.
+fn large_secret(name: &str, load: impl Fn() -> String + Send + Sync + 'static) -> Object {
+    let owners = json!([{"kind": "StatefulSet", "name": "db", "uid": "db"}, {"name": "gone", "uid": "gone"}]);
+    let fields = move |value: &str| json!({"metadata": {"ownerReferences": owners}, "data": {"value": value}});
+    let outline = object("Secret", name, fields(""));
+    Object { loader: Some(Arc::new(move || fields(&load()))), ..outline }
+}
+
+#[tokio::test]
+async fn large_values_are_saved_whole_and_compared_whole() {
+    let (shelf, mut shop) = (Shelf::new().await, Fake::shop());
+    let value = |number: usize| hex::encode(noise(&number.to_string(), 1 << 20));
+    shop.state.objects.extend((0..4).map(|number| large_secret(&format!("large-{number}"), move || value(number))));
+    objects::name_owners(&mut shop.state.objects);
+    shelf.back_up(&shop, 0, None).await;
+
+    let restore = Restore::open(shelf.repository.clone(), shelf.secret.clone(), None).await.unwrap();
+    for number in 0..4 {
+        let name = format!("large-{number}");
+        let saved = restore.state().objects.iter().find(|object| object.name() == name).unwrap();
+        let metadata =
+            json!({"name": name, "namespace": "shop", "ownerReferences": [{"kind": "StatefulSet", "name": "db"}]});
+        assert_eq!(saved.value["metadata"], metadata);
+        assert!(saved.kind() == "Secret" && saved.value["data"]["value"] == value(number));
+    }
+    assert!(shelf.restore(&shop, &one("Secret", "large-0")).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn no_backup_is_made_if_the_objects_end_early() {
+    let (shelf, mut shop) = (Shelf::new().await, Fake::shop());
+    shop.state.objects.push(large_secret("first", || "x".repeat(9 << 20)));
+    shop.state.objects.push(large_secret("second", || panic!("the disk fails")));
+    assert!(shelf.attempt(&shop, 0, Options::default()).await.0.is_err());
+    assert!(shelf.names().await.is_empty());
+}

@@ -14,7 +14,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{CHUNKS_AHEAD, FAILED, NEXT, OK, Pipe, Reader, answer, request, unexpected};
+use super::{FAILED, NEXT, OK, Pipe, Reader, answer, request, unexpected};
+use crate::chunker::CHUNKS_AHEAD;
 use crate::error::{Error, Result};
 use crate::folder;
 

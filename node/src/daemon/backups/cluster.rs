@@ -16,7 +16,7 @@ use skein_backup::objects::{Object, name_owners};
 use skein_backup::transfer::{self, Archive, Pause, Snapshot, Source};
 use skein_backup::{Candidate, Cluster, Error, Form, Import, Refusal, Result, State, Stream, Volume};
 use skein_core::node::Node;
-use skein_crdt_state::{Kind, ObjectKey};
+use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
 use skein_history::trash::EMPTIED_NAME;
 use skein_history::undo::FILLED_ANNOTATION;
@@ -33,6 +33,7 @@ use skein_model::objects::home::Home;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::Flag;
 use skein_model::release::THIRD_RELEASE;
+use skein_model::rendered::LazyValue;
 use skein_model::runtime::reference::familiar;
 use skein_runtime::volumes::markers::{self, Presence};
 use skein_values::image::OWN_TAGS;
@@ -53,7 +54,25 @@ const IMAGES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const FOREIGN: &str = "the files of its PersistentVolume are left out";
 
 /// A stored object: its resource, its name, its fields, and how the API shows it.
-type Stored = (&'static Resource, ApiRef, Value, Arc<Value>);
+type Stored = (&'static Resource, ApiRef, Fields, Arc<Value>);
+
+/// An object's fields at the instant of the capture.
+enum Fields {
+    Whole(Value),
+    /// Of a Secret or ConfigMap with large values, which are read only when they are needed.
+    Large(LazyValue),
+}
+
+impl Fields {
+    fn of(store: &Store, object: &Arc<ObjectState>, resource: &Resource) -> Self {
+        let may_defer = *resource == SECRETS || *resource == CONFIG_MAPS;
+        if may_defer && store.values_of(object).any(|(_, text)| text.is_large()) {
+            Fields::Large(LazyValue::deferred(store, object, |_, fields, _| fields))
+        } else {
+            Fields::Whole(store.json_of(object))
+        }
+    }
+}
 
 /// Where a claim's data is, if skein keeps it. That may be a node which was removed.
 fn place(node: &Node, claim: &ObjectKey) -> Option<(Form, NodeId)> {
@@ -131,7 +150,7 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
                 state.warnings.extend(about_retained(node, &volume));
                 continue;
             }
-            all.push((resource, api_ref.clone(), store.json_of(object), shown.value.outline()));
+            all.push((resource, api_ref.clone(), Fields::of(store, object, resource), shown.value.outline()));
             if resource.kind_name == "VolumeSnapshot" {
                 state.warnings.push(format!("the snapshot {namespace}/{name} is left out: backups hold only claims"));
             }
@@ -157,7 +176,7 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
 }
 
 /// Whether an object is of a kind that holds locks, and a strict account has written it.
-fn is_lock(store: &skein_crdt_state::Store, key: &ObjectKey) -> bool {
+fn is_lock(store: &Store, key: &ObjectKey) -> bool {
     ["ConfigMap", "Endpoints"].contains(&key.kind().as_str())
         && store.object(&store.proposal_record(&key.name_key())).is_some()
 }
@@ -214,8 +233,15 @@ fn capture_custom(node: &Node, warnings: &mut Vec<String>) -> Vec<Custom> {
 }
 
 /// An object as a backup holds it. Without `authored`, it was deleted a moment ago.
-fn object(resource: &Resource, fields: &Value, shown: &Value, authored: Option<&Authored>) -> Option<Object> {
-    let mut object = Object::of(resource.plural, storable(resource, fields), shown)?;
+fn object(resource: &'static Resource, fields: Fields, shown: &Value, authored: Option<&Authored>) -> Option<Object> {
+    let of = |fields: &Value| Object::of(resource.plural, storable(resource, fields), shown);
+    let mut object = match fields {
+        Fields::Whole(fields) => of(&fields)?,
+        Fields::Large(fields) => {
+            let outline = of(&fields.outline())?;
+            Object { loader: Some(Arc::new(move || storable(resource, &fields.load()))), ..outline }
+        }
+    };
     let managers = authored.map(|authored| owners::managed_fields(resource, &owners::owners(resource, authored)));
     if let Some(Value::Array(managers)) = managers {
         object.managers = managers;
@@ -403,7 +429,7 @@ impl Cluster for Backups {
                 let known = self.daemon.authored(name).await.map_err(Error::other)?;
                 let authored = known.map(|(_, authored)| authored);
                 // One at a time, since the fields of all objects with their authors take much memory.
-                let made = tokio::task::spawn_blocking(move || object(resource, &fields, &shown, authored.as_ref()));
+                let made = tokio::task::spawn_blocking(move || object(resource, fields, &shown, authored.as_ref()));
                 state.objects.extend(made.await.map_err(Error::other)?);
             }
             if state.shares_images {
