@@ -22,8 +22,6 @@ pub mod swarm;
 pub const HOSTS: [usize; 5] = [1, 2, 3, 4, 5];
 /// How many replicas there are.
 pub const REPLICAS: usize = 10;
-/// How many there are in the last deployment of a run.
-pub const MANY_REPLICAS: usize = 60;
 
 /// A serving container: the host that it is on, and where it listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,11 +52,11 @@ pub trait Orchestrator: Sync + Sized {
     /// The hosts.
     fn lab(&self) -> &Lab;
 
-    /// Asks for so many replicas; returns when that was taken.
+    /// Asks for the replicas; returns when that was taken.
     ///
     /// # Errors
     /// When it is refused.
-    fn deploy(&self, replicas: usize) -> Outcome<()>;
+    fn deploy(&self) -> Outcome<()>;
 
     /// Takes all of them away; returns when that was taken.
     ///

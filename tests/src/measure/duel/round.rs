@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{HOSTS, MANY_REPLICAS, Orchestrator, REPLICAS};
+use super::{HOSTS, Orchestrator, REPLICAS};
 use crate::failure::{Failure, Outcome, ensure};
 use crate::measure::figures::short;
 use crate::measure::web;
@@ -28,8 +28,6 @@ const WRITE_EVERY: Duration = Duration::from_millis(200);
 pub enum Metric {
     /// From asking until all replicas run.
     Deploy,
-    /// The same for six times as many.
-    DeployMany,
     /// From the cut of a host that does not lead until all run on the others.
     HostReplicas,
     /// The longest time in which a survivor took no write.
@@ -58,9 +56,8 @@ pub enum Metric {
 
 impl Metric {
     /// All, in the order in which they are shown.
-    pub const ALL: [Metric; 14] = [
+    pub const ALL: [Metric; 13] = [
         Metric::Deploy,
-        Metric::DeployMany,
         Metric::HostReplicas,
         Metric::HostWrites,
         Metric::HostHeal,
@@ -79,7 +76,6 @@ impl Metric {
     pub fn label(self) -> &'static str {
         match self {
             Metric::Deploy => "deploy 10 replicas, s",
-            Metric::DeployMany => "deploy 60 replicas, s",
             Metric::HostReplicas => "a host cut off: 10 run on the others, s",
             Metric::HostWrites => "a host cut off: longest without a write, s",
             Metric::HostHeal => "a host cut off: exactly 10 after the heal, s",
@@ -119,7 +115,7 @@ pub fn play<O: Orchestrator>(side: &O) -> Outcome<BTreeMap<Metric, f64>> {
         say(&format!("   {}: {}", metric.label(), short(figure)));
         figures.insert(metric, figure);
     };
-    note(Metric::Deploy, fresh(side, REPLICAS)?.as_secs_f64());
+    note(Metric::Deploy, fresh(side)?.as_secs_f64());
     let cuts = [
         (Cut::Host, [Metric::HostReplicas, Metric::HostWrites, Metric::HostHeal]),
         (Cut::Leader, [Metric::LeaderReplicas, Metric::LeaderWrites, Metric::LeaderHeal]),
@@ -128,32 +124,31 @@ pub fn play<O: Orchestrator>(side: &O) -> Outcome<BTreeMap<Metric, f64>> {
     for (number, (cut, metrics)) in cuts.into_iter().enumerate() {
         // Who had come back to fewer hosts would be cut more gently the next time.
         if number > 0 {
-            fresh(side, REPLICAS)?;
+            fresh(side)?;
         }
         for (metric, figure) in metrics.into_iter().zip(cut_and_heal(side, cut)?) {
             note(metric, figure);
         }
     }
-    fresh(side, REPLICAS)?;
+    fresh(side)?;
     let (took, load) = update(side)?;
     note(Metric::Update, took);
     note(Metric::UpdateFailed, load.failed.len() as f64);
     note(Metric::UpdateRequests, load.requests as f64);
     load.failed.iter().take(3).for_each(|why| say(&format!("      {why}")));
-    note(Metric::DeployMany, fresh(side, MANY_REPLICAS)?.as_secs_f64());
     Ok(figures)
 }
 
-/// Takes all replicas away and asks for so many. Returns how long it took until they ran.
-fn fresh<O: Orchestrator>(side: &O, replicas: usize) -> Outcome<Duration> {
+/// Takes all replicas away and asks for them again. Returns how long it took until they ran.
+fn fresh<O: Orchestrator>(side: &O) -> Outcome<Duration> {
     side.remove()?;
     let none = || exactly(side, &HOSTS, 0);
     settles("no replica", PATIENCE, Duration::from_millis(500), none)?;
     let begun = Instant::now();
-    side.deploy(replicas)?;
-    eventually("all replicas", PATIENCE, || exactly(side, &HOSTS, replicas))?;
+    side.deploy()?;
+    eventually("all replicas", PATIENCE, || exactly(side, &HOSTS, REPLICAS))?;
     let took = begun.elapsed();
-    settles("all replicas", PATIENCE, STEADY, || exactly(side, &HOSTS, replicas))?;
+    settles("all replicas", PATIENCE, STEADY, || exactly(side, &HOSTS, REPLICAS))?;
     Ok(took)
 }
 

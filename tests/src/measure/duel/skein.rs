@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Endpoint, HOSTS, Orchestrator, host_of};
+use super::{Endpoint, HOSTS, Orchestrator, REPLICAS, host_of};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::image;
@@ -41,8 +41,8 @@ impl Orchestrator for Skein {
         self.cluster.lab()
     }
 
-    fn deploy(&self, replicas: usize) -> Outcome<()> {
-        self.cluster.api(1).create(&apps(NAMESPACE, "deployments"), &deployment(replicas)).map(|_| ())
+    fn deploy(&self) -> Outcome<()> {
+        self.cluster.api(1).create(&apps(NAMESPACE, "deployments"), &deployment()).map(|_| ())
     }
 
     fn remove(&self) -> Outcome<()> {
@@ -87,8 +87,8 @@ impl Orchestrator for Skein {
     }
 }
 
-fn deployment(replicas: usize) -> Value {
-    let mut deployment = web(WORKLOAD, replicas);
+fn deployment() -> Value {
+    let mut deployment = web(WORKLOAD, REPLICAS);
     deployment["spec"]["strategy"] =
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 0}});
     // Two hosts of five are to run all replicas, as caches would want it; the default is one of each there.

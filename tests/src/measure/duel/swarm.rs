@@ -90,8 +90,8 @@ impl Orchestrator for Swarm {
         &self.lab
     }
 
-    fn deploy(&self, replicas: usize) -> Outcome<()> {
-        self.ask(1, "POST", "/services/create", Some(&service(image::NAME, replicas)), PATIENCE).map(|_| ())
+    fn deploy(&self) -> Outcome<()> {
+        self.ask(1, "POST", "/services/create", Some(&service(image::NAME)), PATIENCE).map(|_| ())
     }
 
     fn remove(&self) -> Outcome<()> {
@@ -105,7 +105,7 @@ impl Orchestrator for Swarm {
     fn update(&self) -> Outcome<()> {
         let version = self.ask(1, "GET", &format!("/services/{SERVICE}"), None, PATIENCE)?["Version"]["Index"].clone();
         let path = format!("/services/{SERVICE}/update?version={version}");
-        self.ask(1, "POST", &path, Some(&service(image::SECOND_NAME, REPLICAS)), PATIENCE).map(|_| ())
+        self.ask(1, "POST", &path, Some(&service(image::SECOND_NAME)), PATIENCE).map(|_| ())
     }
 
     fn running(&self, hosts: &[usize]) -> Outcome<[usize; 2]> {
@@ -165,7 +165,7 @@ impl Swarm {
 }
 
 /// The web server with the same numbers as skein's: as many new ones at a time, none less than asked for, the same probe.
-fn service(image: &str, replicas: usize) -> Value {
+fn service(image: &str) -> Value {
     json!({
         "Name": SERVICE,
         "TaskTemplate": {
@@ -180,7 +180,7 @@ fn service(image: &str, replicas: usize) -> Value {
             },
             "RestartPolicy": {"Condition": "any", "Delay": 0},
         },
-        "Mode": {"Replicated": {"Replicas": replicas}},
+        "Mode": {"Replicated": {"Replicas": REPLICAS}},
         "UpdateConfig": {"Parallelism": 3, "Delay": 0, "Order": "start-first", "Monitor": SECOND_NS},
     })
 }
