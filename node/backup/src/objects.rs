@@ -29,7 +29,7 @@ const LEFT_OUT: [&str; 6] = ["ControllerRevision", "Event", "Lease", "Node", "Vo
 /// Reads the client-settable fields of a Secret or ConfigMap, as they were when the state was captured. It may wait for a disk.
 pub type Loader = Arc<dyn Fn() -> Value + Send + Sync>;
 
-/// One object. It is always serialized [whole](Object::whole).
+/// One object. It is always serialized with its large values.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Object {

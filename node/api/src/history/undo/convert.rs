@@ -126,6 +126,8 @@ impl Undo {
         object["metadata"]["generateName"] = format!("{}-", step.name.name).into();
         let path = format!("{}?dryRun=All", step.collection());
         match send(&self.shell, &self.call, axum::http::Method::POST, &path, &object).await {
+            // A full state refuses this dry run, but not the conversion.
+            Err(status) if status.code == 507 => Ok(()),
             Err(status) if !status.message.contains("exceeded quota") => Err(status),
             _ => Ok(()),
         }
