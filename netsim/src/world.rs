@@ -52,7 +52,6 @@ pub(crate) const CHECK_INTERVAL_US: u64 = 250_000;
 /// A queued event. Hosts are given by number. `start` counts the daemon's starts, `power` the host's power cycles, and
 /// `generation` the connection's generations. Events for an earlier generation are dropped.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the enum's documentation explains the fields")]
 pub enum Event {
     /// A frame arrives, if its connection is still open.
     Deliver { to: usize, from: usize, generation: u64, lane: Lane, bytes: Arc<[u8]> },

@@ -6,9 +6,10 @@ use std::{fs, io};
 /// The network process's modules. The rest of this crate is the daemon's.
 const OWN: [&str; 9] = ["command", "links/device", "names", "netlink", "plan", "process", "rules", "seat", "tunnel"];
 /// Its file formats and its choice of paths are defined elsewhere.
-const READ: [&str; 8] = [
+const READ: [&str; 9] = [
     "plan.rs",
-    "plan/key.rs",
+    "../../model/src/runtime/network.rs",
+    "../../model/src/tunnel_key.rs",
     "names.rs",
     "chooser.rs",
     "chooser/contact.rs",
@@ -22,7 +23,7 @@ const BUILT_ON: [&str; 3] = ["boringtun", "hickory-proto", "tun-rs"];
 fn main() -> io::Result<()> {
     let here = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     let (source, lock) = (here.join("src"), here.join("../../Cargo.lock"));
-    let decided = here.join("../model/src/network");
+    let decided = here.join("../netplan/src");
     println!("cargo::rerun-if-changed={}", source.display());
     println!("cargo::rerun-if-changed={}", lock.display());
 

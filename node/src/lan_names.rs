@@ -8,12 +8,12 @@ use skein_core::node::Node;
 use skein_crdt_state::{Hlc, Kind};
 use skein_kube::check;
 use skein_kube::validate::lan_name_of;
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::ingress::{self, INGRESS_KIND};
-use skein_model::network::plan::Reach;
-use skein_model::network::service::{SERVICE_KIND, ServiceSpec};
 use skein_model::objects::NODE_KIND;
 use skein_model::rendered::{ApiRef, Rendered};
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress::{self, INGRESS_KIND};
+use skein_netplan::plan::Reach;
+use skein_netplan::service::{SERVICE_KIND, ServiceSpec};
 use skein_web::phone::{LAN_NAME, OFFERS};
 
 /// The most names that one node announces. Those beyond, the youngest, are not found.

@@ -202,7 +202,7 @@ mod tests {
             leader: false,
             version: String::new(),
             role: "observer".into(),
-            place: skein_web::status::Place::default(),
+            place: skein_status::Place::default(),
         }
     }
 

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::{Kind, ObjectState, Scalar, Store};
-use skein_model::network::objects::range_of;
-use skein_model::network::service::SERVICE_KIND;
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 use skein_model::release::SECOND_RELEASE;
+use skein_netplan::objects::range_of;
+use skein_netplan::service::SERVICE_KIND;
 
 use super::quorum::stranded;
 use crate::host::Host;

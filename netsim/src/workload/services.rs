@@ -3,8 +3,8 @@
 use rand::RngExt;
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, NameKey, ObjectKey};
-use skein_model::network::service::SERVICE_KIND;
 use skein_model::request::WriteOp;
+use skein_netplan::service::SERVICE_KIND;
 
 use super::{current, manifests, write};
 use crate::world::World;

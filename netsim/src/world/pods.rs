@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use skein_core::node::{Input, Node};
-use skein_model::network::action::Action;
-use skein_model::network::planner;
 use skein_model::runtime::network::PodNetwork;
+use skein_netplan::action::Action;
+use skein_netplan::planner;
 
 use super::daemon::ENGINE_AFTER_US;
 use super::{Event, World};

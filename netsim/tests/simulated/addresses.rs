@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use skein_crdt_state::{Kind, NameKey, Scalar};
-use skein_model::network::objects::{range_of, subnets};
-use skein_model::network::subnet::{ClusterRange, Subnets};
 use skein_model::runtime::ContainerInfo;
+use skein_netplan::objects::{range_of, subnets};
+use skein_netplan::subnet::{ClusterRange, Subnets};
 use skein_netsim::workload::{current, deployment, manifest, service};
 use skein_netsim::world::{Event, World};
 use skein_netsim::{Knobs, Script};

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use skein_model::network::links::Links;
 use skein_model::objects::pod::{
     Container, EnvFromSource, EnvVar, KeySelector, ObjectFieldSelector, PodTemplateSpec, ResourceFieldSelector,
 };
 use skein_model::objects::quantity::Quantity;
 use skein_model::objects::source::{SourceKind, SourceName, Sources};
 use skein_model::runtime::Capacity;
+use skein_netplan::links::Links;
 
 /// The maximum size of a container's environment, in bytes. The kernel accepts about twice that including the command line, and its error
 /// is obscure.
@@ -229,8 +229,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use serde_json::json;
-    use skein_model::network::service::ServiceSpec;
     use skein_model::objects::source::SourceData;
+    use skein_netplan::service::ServiceSpec;
 
     fn env_of(container: &serde_json::Value) -> Result<Vec<(String, String)>, String> {
         env_with(container, &Sources::default())

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
-use skein_model::network::links::Links;
+use skein_netplan::links::Links;
 
 /// The first and the last address of a subnet that a pod may have, counted within it: the node has one before them.
 const FIRST: u8 = 2;

@@ -17,15 +17,15 @@ use skein_gossip::NodeId;
 pub use skein_kube::apply::Authored;
 use skein_model::consistency::{AccountConsistency, Consistency};
 use skein_model::custom::Stored;
-pub use skein_model::network::address::Refusal;
-use skein_model::network::endpoints::NameIn;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
 pub use skein_model::request::TokenRole;
 use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 use skein_model::state_limit::StateFull;
+pub use skein_netplan::address::Refusal;
+use skein_netplan::endpoints::NameIn;
+use skein_status::drill::Forecast;
+use skein_status::{Backups, Checkup, FailingTarget, MergedValue, SiteFacts};
 pub use skein_streams::{Duplex, PeerStream};
-use skein_web::status::drill::Forecast;
-use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue, SiteFacts};
 pub use skein_wire::{LeaderInfo, PeerInfo};
 use tokio::sync::broadcast;
 
@@ -350,7 +350,7 @@ pub trait Backend: LogSource + UsageSource {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    /// Answers a [request](skein_web::status::drill::Request) of `skein drill --for`. It waits for other nodes.
+    /// Answers a [request](skein_status::drill::Request) of `skein drill --for`. It waits for other nodes.
     fn drill(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
         drop(request);
         Box::pin(std::future::ready(Err(AdminError("this node leads no drills".to_owned()))))

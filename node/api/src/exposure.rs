@@ -6,12 +6,12 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SERVICES};
 use skein_kube::status::{Problem, Status};
-use skein_model::network::endpoints::{Endpoints, NameIn};
-use skein_model::network::exposure::{host_ports_of, ports_of_ingress};
-use skein_model::network::ingress::{NO_SERVICE, Routing, is_served};
-use skein_model::network::lan::{SETTINGS, Settings};
-use skein_model::network::service::ServiceSpec;
 use skein_model::release::THIRD_RELEASE;
+use skein_netplan::endpoints::{Endpoints, NameIn};
+use skein_netplan::exposure::{host_ports_of, ports_of_ingress};
+use skein_netplan::ingress::{NO_SERVICE, Routing, is_served};
+use skein_netplan::lan::{SETTINGS, Settings};
+use skein_netplan::service::ServiceSpec;
 
 use super::backend::{Rendered, Stopped};
 use super::routes::Target;

@@ -15,9 +15,9 @@ use skein_kube::resource::{
 use skein_kube::status::Status;
 use skein_model::consistency::Consistency;
 use skein_model::custom::{DEFINITION_KIND, is_custom};
-use skein_model::network::exposure::without_foreign_names;
-use skein_web::status::drill::{self, Forecast};
-use skein_web::status::{self, About, Facts, Leader, Merge, StrictAccount};
+use skein_netplan::exposure::without_foreign_names;
+use skein_status::drill::{self, Forecast};
+use skein_status::{self as status, About, Facts, Leader, Merge, StrictAccount};
 
 use super::access;
 use super::answer::{Answer, json_answer};
@@ -360,7 +360,7 @@ async fn add_refused_writes(backend: &dyn Backend, rights: &mut Rights<'_>, fact
 
 #[cfg(test)]
 mod tests {
-    use skein_web::status::drill::Scope;
+    use skein_status::drill::Scope;
 
     use super::*;
 

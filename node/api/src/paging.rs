@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde_json::{Value, json};
 use skein_kube::status::Status;
-use skein_model::network::endpoints::NameIn;
+use skein_netplan::endpoints::NameIn;
 
 use super::backend::Rendered;
 use skein_kube::query::Query;

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_kube::resource::{ENDPOINT_SLICES, ENDPOINTS, NAMESPACES, NETWORK_POLICIES, NODES, PODS, Resource, SERVICES};
 use skein_kube::status::Status;
-use skein_model::network::address::API_SERVICE;
-use skein_model::network::endpoints::{Endpoints, NameIn, PodFacts};
-use skein_model::network::plan::Protocol;
-use skein_model::network::policy::Policies;
-use skein_model::network::service::{ServiceSpec, ServiceType, Target};
 use skein_model::objects::needs::is_sidecar;
+use skein_netplan::address::API_SERVICE;
+use skein_netplan::endpoints::{Endpoints, NameIn, PodFacts};
+use skein_netplan::plan::Protocol;
+use skein_netplan::policy::Policies;
+use skein_netplan::service::{ServiceSpec, ServiceType, Target};
 
 use super::backend::{AdminError, Rendered, Stopped};
 use super::shell::Shell;

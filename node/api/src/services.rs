@@ -8,7 +8,7 @@ use skein_kube::effect;
 use skein_kube::resource::{ENDPOINTS, NODES, Resource, SERVICES};
 use skein_kube::status::{Problem, Status};
 use skein_kube::validate::{LAN_NAME_ANNOTATION, lan_name_of};
-use skein_model::network::address::API_SERVICE;
+use skein_netplan::address::API_SERVICE;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::backend::{ApiRef, Rendered, Stopped};

@@ -107,7 +107,7 @@ pub struct Shell {
     /// Whether clients with global addresses are refused.
     pub is_guarded: AtomicBool,
     /// The networks with global addresses that are not the internet.
-    pub homes: tokio::sync::watch::Sender<skein_model::network::public::HomeNetworks>,
+    pub homes: tokio::sync::watch::Sender<skein_netplan::public::HomeNetworks>,
     pub(super) quota_turns: QuotaLocks,
     pub(super) extensions: Cache<Configured>,
     pub(super) verdicts: Cache<Verdicts>,

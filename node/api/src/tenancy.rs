@@ -1,11 +1,11 @@
-//! Keeps a user of one namespace from taking what is another's. The rules are in [`skein_model::network::tenancy`].
+//! Keeps a user of one namespace from taking what is another's. The rules are in [`skein_netplan::tenancy`].
 
 use serde_json::Value;
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SERVICES};
 use skein_kube::status::Status;
 use skein_kube::validate::lan_name_of;
-use skein_model::network::tenancy::{self, Write};
 use skein_model::release::FOURTH_RELEASE;
+use skein_netplan::tenancy::{self, Write};
 use skein_values::image::OWN_TAGS;
 use skein_values::kind::SYSTEM_NAMESPACE;
 use skein_web::phone::LAN_NAME;

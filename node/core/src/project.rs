@@ -14,10 +14,10 @@ use serde_json::Value;
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store, StoreChange, WriteId};
 use skein_gossip::NodeId;
 use skein_model::custom::is_unsettled;
-use skein_model::network::endpoints::NameIn;
 use skein_model::objects::quota::Quota;
 use skein_model::release::FOURTH_RELEASE;
 use skein_model::rendered::{self, ApiRef, LazyValue, Managers, ProjectedChange, Rendered};
+use skein_netplan::endpoints::NameIn;
 
 mod autoscaling;
 mod budgets;

@@ -14,8 +14,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use serde_json::{Value, json};
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::ingress;
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress;
 
 use self::account::{Attempt, Stored};
 pub use self::advice::Asked;

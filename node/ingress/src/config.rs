@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::ingress::{Route, Table, ToHttps};
-use skein_model::network::public::{Audience, HomeNetworks};
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress::{Route, Table, ToHttps};
+use skein_netplan::public::{Audience, HomeNetworks};
 
 use crate::acme::Challenges;
 use crate::login::Logins;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
 use serde_json::Value;
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::ingress::{self, Routing};
-use skein_model::network::public::{HomeNetworks, is_public_name};
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress::{self, Routing};
+use skein_netplan::public::{HomeNetworks, is_public_name};
 
 use crate::acme::{self, Challenges, Settings};
 use crate::certificate::{self, Certificate};

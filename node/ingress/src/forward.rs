@@ -12,7 +12,7 @@ use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
-use skein_model::network::ingress::{Backend, Gate, Options, Route};
+use skein_netplan::ingress::{Backend, Gate, Options, Route};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::debug;
 

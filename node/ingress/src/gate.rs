@@ -4,7 +4,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use skein_model::network::ingress::Gate;
+use skein_netplan::ingress::Gate;
 
 use crate::body::Reply;
 use crate::reply::{self, text, value};

@@ -23,8 +23,8 @@ use rcgen::{
 use rustls::sign::CertifiedKey;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
-use skein_model::network::endpoints::NameIn;
 use skein_model::release::THIRD_RELEASE;
+use skein_netplan::endpoints::NameIn;
 
 use crate::acme::Cluster;
 use crate::certificate::{Certificate, secret_value};

@@ -1,5 +1,5 @@
 //! Serves Ingresses: a reverse proxy on ports 80 and 443, and certificates by ACME. The routing rules are in
-//! `skein_model::network::ingress`; the daemon feeds a [`Controller`] and calls [`acme::renew`] and [`home::certify`].
+//! `skein_netplan::ingress`; the daemon feeds a [`Controller`] and calls [`acme::renew`] and [`home::certify`].
 
 pub mod acme;
 mod body;

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use hyper::header::HeaderValue;
 use serde_json::Value;
-use skein_model::network::ingress::{Login, NOT_SERVED};
+use skein_netplan::ingress::{Login, NOT_SERVED};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Semaphore;
 

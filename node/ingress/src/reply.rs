@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
-use skein_model::network::ingress::{Affinity, Cors, Login, Options};
+use skein_netplan::ingress::{Affinity, Cors, Login, Options};
 
 use crate::body::Reply;
 

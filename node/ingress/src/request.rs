@@ -8,7 +8,7 @@ use hyper::http::request::Parts;
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::{Uri, Version};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use skein_model::network::ingress::{Options, Rewrite, Route};
+use skein_netplan::ingress::{Options, Rewrite, Route};
 
 use crate::reply::value;
 

@@ -2,7 +2,7 @@
 //!
 //! What is wanted: typed Kubernetes [`objects`], and the [`slot`] in which a pod is a value. What is observed: a node's [`status`].
 //! What passes between the parts: a client's [`request`], the [`rendered`] objects that it reads, the actions of the container
-//! [`runtime`], the plan of the pod [`network`], a pod's [`lease`], and the record of a volume with [`copies`].
+//! [`runtime`], a pod's [`lease`], and the record of a volume with [`copies`].
 
 pub mod cause;
 pub mod conflicts;
@@ -13,7 +13,6 @@ pub mod devices;
 pub mod ephemeral;
 pub mod fitness;
 pub mod lease;
-pub mod network;
 pub mod objects;
 pub mod paths;
 pub mod release;
@@ -25,3 +24,4 @@ pub mod slot;
 pub mod state_limit;
 pub mod status;
 pub mod terminating_pod;
+pub mod tunnel_key;

@@ -45,7 +45,7 @@ const DERIVED_KINDS: [&str; 20] = [
     kind::STATEFUL_SET_KIND,
     kind::VOLUME_CLAIM_KIND,
     kind::VOLUME_KIND,
-    crate::network::ingress::INGRESS_KIND,
+    skein_values::kind::INGRESS_KIND,
     crate::slot::SLOT_KIND,
 ];
 

@@ -10,8 +10,8 @@ use skein_crdt_state::{ObjectKey, Store, WriteId};
 use skein_gossip::NodeId;
 
 use crate::cause::FAILED_SCHEDULING;
-use crate::network::plan::PublicKey;
 use crate::runtime::Capacity;
+use crate::tunnel_key::PublicKey;
 
 /// The section of a node's reports that describes the node itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

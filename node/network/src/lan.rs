@@ -1,4 +1,4 @@
-//! Answers ARP for the addresses that move between nodes, by the rules of [`skein_model::network::arp`].
+//! Answers ARP for the addresses that move between nodes, by the rules of [`skein_netplan::arp`].
 //!
 //! No interface gets such an address: the packet filter translates whatever arrives for it. So a node that hangs or dies leaves
 //! nothing behind that would answer, and the address is never taken for one of the node's own.
@@ -14,7 +14,7 @@ use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, bind};
-use skein_model::network::arp::{ArpState, ClusterMark, FRAME_BYTES, Mac, Responder};
+use skein_netplan::arp::{ArpState, ClusterMark, FRAME_BYTES, Mac, Responder};
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
-use skein_model::network::names as decided;
+use skein_netplan::names as decided;
 
 use crate::plan::GATEWAY;
 

@@ -2,7 +2,7 @@
 
 mod key;
 
-pub use skein_model::network::plan::*;
+pub use skein_netplan::plan::*;
 
 pub use self::key::SecretKey;
 

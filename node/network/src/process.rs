@@ -24,7 +24,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skein_model::network::chooser::Report;
+use skein_netplan::chooser::Report;
 
 use crate::names::{Names, Server};
 use crate::plan::Peer;

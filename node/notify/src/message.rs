@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use skein_web::status::{Level, Trouble};
+use skein_status::{Level, Trouble};
 
 use crate::{Format, HOLD_MS};
 

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use skein_web::status::{About, Facts, Level, Status, Trouble};
+use skein_status::{About, Facts, Level, Status, Trouble};
 
 use crate::{
     Format, GATHER_MS, HOLD_MS, LASTED_MS, Message, Notifier, Records, SendError, Target, TargetError, failure,

@@ -35,8 +35,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use skein_model::lease::Fence;
-use skein_model::network::plan::Protocol;
 use skein_model::runtime::network::PodNetwork;
+use skein_model::runtime::network::Protocol;
 use skein_model::runtime::{ContainerRef, RuntimeAction, RuntimeEvent};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use skein_model::network::public::HomeNetworks;
 use skein_net::is_container_bridge;
+use skein_netplan::public::HomeNetworks;
 
 use super::{DaemonConfig, MAX_ADDRESSES};
 

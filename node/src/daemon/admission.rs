@@ -13,11 +13,11 @@ use skein_core::node::KnownToken;
 use skein_crdt_state::{ClusterId, Edit, Envelope, Operation, Scalar};
 use skein_gossip::NodeId;
 use skein_gossip::once::LogThrottle;
-use skein_model::network::public::is_global;
 use skein_model::request::{
     AdmissionError, AdmissionRequest, Durability, TokenRole, WriteError, WriteOp, WriteRequest,
 };
 use skein_net::NetHandle;
+use skein_netplan::public::is_global;
 use skein_pki::epochs::Epochs;
 use tracing::{info, warn};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use skein_api::backend::Stopped;
-use skein_web::status::{Checkup, Fill};
+use skein_status::{Checkup, Fill};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

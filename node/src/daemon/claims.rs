@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein_web::status::SecondFolder;
+use skein_status::SecondFolder;
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 

@@ -25,7 +25,7 @@ use skein_core::node::Node;
 use skein_gossip::{NodeId, Now};
 use skein_network::CommandError;
 use skein_network::drill::{self as cut, Traffic};
-use skein_web::status::drill::{self as wire, Drill, Forecast, MAX_SECONDS, MIN_SECONDS};
+use skein_status::drill::{self as wire, Drill, Forecast, MAX_SECONDS, MIN_SECONDS};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

@@ -10,9 +10,9 @@ use skein_api::streams::node_side::SessionServer;
 use skein_api::usage;
 use skein_core::node::Input;
 use skein_gossip::{NodeId, Offence};
-use skein_model::network::public::is_global;
 use skein_model::paths::{Link, Route};
 use skein_net::NetEvent;
+use skein_netplan::public::is_global;
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
 

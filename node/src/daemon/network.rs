@@ -27,11 +27,11 @@ use sha2::Sha256;
 use skein_core::node::Input;
 use skein_crdt_state::ClusterId;
 use skein_gossip::Keypair;
-use skein_model::network::action::Action;
-use skein_model::network::arp::ClusterMark;
-use skein_model::network::names::Zone;
-use skein_model::network::plan::{Endpoint, Name, PEER_ENDPOINTS_LIMIT, Plan, Protocol};
-use skein_model::network::planner::Host;
+use skein_netplan::action::Action;
+use skein_netplan::arp::ClusterMark;
+use skein_netplan::names::Zone;
+use skein_netplan::plan::{Endpoint, Name, PEER_ENDPOINTS_LIMIT, Plan, Protocol};
+use skein_netplan::planner::Host;
 use skein_network::firewall::Firewall;
 use skein_network::lan::Addresses;
 use skein_network::monitor::Monitor;
@@ -525,7 +525,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::Ipv4Addr;
 
-    use skein_model::network::plan::{Node, Outside, Peer, Pod, PublicKey};
+    use skein_netplan::plan::{Node, Outside, Peer, Pod, PublicKey};
 
     use super::*;
 

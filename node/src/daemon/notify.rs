@@ -14,7 +14,7 @@ use skein_api::shell::{Shell, now_ms};
 use skein_core::node::Node;
 use skein_kube::resource::{CONFIG_MAPS, Resource, SECRETS};
 use skein_notify::{Edits, Listed, MAX_TARGETS, Message, Notifier, Records, Request, SendError, Target, TargetError};
-use skein_web::status::{FailingTarget, Status};
+use skein_status::{FailingTarget, Status};
 use tracing::warn;
 
 use super::backend::Daemon;

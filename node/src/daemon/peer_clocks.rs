@@ -15,7 +15,7 @@ use skein_api::shell::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::{Input, Node};
 use skein_gossip::{Instant, NodeId, Now};
-use skein_web::status::{Checkup, ClockOffset};
+use skein_status::{Checkup, ClockOffset};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 

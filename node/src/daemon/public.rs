@@ -1,4 +1,4 @@
-//! Closes the API and mDNS to the internet on a [guarded](skein_model::network::public) node, and says what such nodes withhold.
+//! Closes the API and mDNS to the internet on a [guarded](skein_netplan::public) node, and says what such nodes withhold.
 //! The packet filter and the Ingress proxy follow the network's plan.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use skein_api::shell::Shell;
 use skein_core::node::Node;
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::ingress::hosts;
-use skein_model::network::public::{ANNOTATION, Offer, is_for_internet, is_global};
-use skein_model::network::service::ServiceSpec;
 use skein_net::NetHandle;
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress::hosts;
+use skein_netplan::public::{ANNOTATION, Offer, is_for_internet, is_global};
+use skein_netplan::service::ServiceSpec;
 use tracing::info;
 
 use super::addresses::{home_networks, reachable};

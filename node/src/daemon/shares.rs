@@ -11,9 +11,9 @@ use skein_api::backend::{ApiRef, Stopped};
 use skein_core::node::Node;
 use skein_kube::resource::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, Resource};
 use skein_runtime::servers::probe;
+use skein_status::{Checkup, DeadServer};
 use skein_values::json::elements;
 use skein_values::shares::{Protocol, Server, Share};
-use skein_web::status::{Checkup, DeadServer};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -10,12 +10,12 @@ use skein_gossip::{NodeId, Now};
 use skein_kube::resource::{self, PODS};
 use skein_model::conflicts;
 use skein_model::custom::{DEFINITION_KIND, MISSING, Missing, is_custom};
-use skein_model::network::arp::ArpState;
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::service::SERVICE_KIND;
-use skein_model::network::tenancy::{Asset, Losses};
 use skein_model::objects::{NODE_KIND, account};
 use skein_model::rendered::{ApiRef, rfc3339};
+use skein_netplan::arp::ArpState;
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::service::SERVICE_KIND;
+use skein_netplan::tenancy::{Asset, Losses};
 
 use super::backend::status_of;
 use super::ingress;

@@ -19,6 +19,8 @@ pub const ENDPOINTS_KIND: &str = "Endpoints";
 pub const EVENT_KIND: &str = "Event";
 /// The stored name of `HorizontalPodAutoscaler`.
 pub const AUTOSCALER_KIND: &str = "HorizontalPodAutoscaler.autoscaling";
+/// The stored name of `Ingress`.
+pub const INGRESS_KIND: &str = "Ingress.networking.k8s.io";
 /// The stored name of `Job`.
 pub const JOB_KIND: &str = "Job.batch";
 /// The stored name of `Namespace`.

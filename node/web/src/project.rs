@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use skein_compose::progress::{self, Stage};
 use skein_compose::survival::{self, MACHINES_FOR_A_MAJORITY};
 use skein_compose::{Cluster, Problem, Record};
+use skein_status::State;
 
 use crate::compose::{PLACE, has_source, text};
-use crate::status::State;
 
 /// What is read beside the project's namespace.
 const AROUND: [&str; 2] = ["Node", "StorageClass"];

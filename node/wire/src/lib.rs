@@ -1,11 +1,13 @@
 //! What the daemon and its clients must agree on: the answers of skein's own routes, names and limits. A client needs nothing else of
-//! the daemon. The status is in `skein-web`, and the history in `skein-history`.
+//! the daemon. The status is in `skein-status`, and the history in `skein-history`.
 
 pub mod images;
+mod place;
 pub mod sync;
 
 use serde::{Deserialize, Serialize};
-use skein_web::status::Place;
+
+pub use self::place::Place;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
 pub const BODY_LIMIT: usize = 3 << 20;

@@ -11,7 +11,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::{HeaderMap, Method, Response, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use skein_web::status::Status;
+use skein_status::Status;
 
 use crate::client::{ClientError, Protocol, Remote};
 

@@ -9,9 +9,9 @@ use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 use serde::Deserialize;
 use serde_json::json;
+use skein_status::Status;
 use skein_web::files::ROOT;
 use skein_web::phone::{CODE_TTL_S, LAN_NAME};
-use skein_web::status::Status;
 
 use crate::args::look::Source;
 use crate::client::{Client, ClientError, Remote, encode};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use skein_web::status::drill::{AFTER_SECONDS, Drill, Forecast, Prediction, Request, Scope, Service};
+use skein_status::drill::{AFTER_SECONDS, Drill, Forecast, Prediction, Request, Scope, Service};
 use tokio::time::{Instant, sleep};
 
 use crate::args::drill::DrillFlags;

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use crossterm::terminal;
-use skein_web::status::State;
+use skein_status::State;
 use tokio::io::AsyncReadExt as _;
 
 use super::pods;

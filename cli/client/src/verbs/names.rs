@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skein_history::report::{About, List, Trashed};
-use skein_web::status::Status;
+use skein_status::Status;
 
 use super::{history, status};
 use crate::client::{Client, encode};
@@ -53,7 +53,7 @@ pub(super) async fn object(client: &Client, namespace: &str, typed: &str) -> Res
 }
 
 fn deleted(trash: impl IntoIterator<Item = About>, name: &str) -> Vec<String> {
-    let named = trash.into_iter().filter(|about| about.name == name && skein_web::status::is_workload(&about.kind));
+    let named = trash.into_iter().filter(|about| about.name == name && skein_status::is_workload(&about.kind));
     // The trash may have several incarnations of one name.
     let found: BTreeSet<String> = named.map(|about| format!("{}/{name}", about.kind.to_lowercase())).collect();
     found.into_iter().collect()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_web::status::Place;
+use skein_status::Place;
 use skein_wire::{LeaderInfo, PeerInfo};
 
 use super::status;

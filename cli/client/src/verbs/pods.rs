@@ -1,6 +1,6 @@
 //! Finds the containers that a name on the command line stands for.
 
-use skein_web::status::{Pod, Workload};
+use skein_status::{Pod, Workload};
 
 use super::status;
 use crate::args::look::Place;
@@ -72,7 +72,7 @@ pub(super) async fn path(
 
 #[cfg(test)]
 mod tests {
-    use skein_web::status::{About, State};
+    use skein_status::{About, State};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use skein_web::status::{Level, Place, Pod, State, Status, Trouble, Workload};
+use skein_status::{Level, Place, Pod, State, Status, Trouble, Workload};
 use tokio::time::Instant;
 
 use crate::args::look::{PsFlags, StatusFlags};
@@ -158,7 +158,7 @@ fn row(workload: Workload) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use skein_web::status::About;
+    use skein_status::About;
 
     use super::*;
 

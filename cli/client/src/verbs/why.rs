@@ -1,6 +1,6 @@
 //! `why`: the daemon's explanation of an object, and what only the status knows of it.
 
-use skein_web::status::{Status, Trouble};
+use skein_status::{Status, Trouble};
 
 use super::{names, status};
 use crate::args::look::WhyFlags;

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use skein_gossip::Instant;
 use skein_model::cause;
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::plan::{HostPort, Protocol};
-use skein_model::network::planner::Attached;
 use skein_model::objects::pod::Container as ContainerTemplate;
 use skein_model::runtime::network::{PodNetwork, SANDBOX};
 use skein_model::runtime::{ContainerInfo, ContainerRef};
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::plan::{HostPort, Protocol};
+use skein_netplan::planner::Attached;
 
 use super::{At, Pod};
 use crate::backoff::{Backoff, Pace};

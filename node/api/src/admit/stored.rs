@@ -20,8 +20,8 @@ use skein_kube::status::Status;
 use skein_model::conflicts::MERGE_USER;
 use skein_model::objects::admitted;
 use skein_model::slot::WORKLOAD_DEPTH;
+use skein_status::{About, Unadmitted};
 use skein_values::json::elements;
-use skein_web::status::{About, Unadmitted};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep, timeout};
 

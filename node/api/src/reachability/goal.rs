@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use skein_model::network::endpoints::{Endpoints, NameIn};
-use skein_model::network::names::{Record, ZONE, Zone};
+use skein_netplan::endpoints::{Endpoints, NameIn};
+use skein_netplan::names::{Record, ZONE, Zone};
 
 /// The destination.
 #[derive(Debug, Clone, PartialEq, Eq)]

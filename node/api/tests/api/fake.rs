@@ -23,10 +23,10 @@ use skein_crdt_state::layout::{changes, unflatten};
 use skein_crdt_state::{Edit, Hlc, Kind, Layout, Leaf, LeafPath, Message, NameKey, ObjectKey, Register, WriteId};
 use skein_gossip::NodeId;
 use skein_kube::time::rfc3339;
-use skein_model::network::subnet::ClusterRange;
 use skein_model::rendered::SHOWN_NAME_LEAF;
 use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 use skein_model::slot::PLACEMENT_LEAF;
+use skein_netplan::subnet::ClusterRange;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 

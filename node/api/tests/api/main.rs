@@ -1,5 +1,5 @@
 //! The API over real TLS on loopback, with a node in memory behind it.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)]
+#![allow(clippy::unwrap_used, unreachable_pub)]
 
 mod access;
 mod accounts;

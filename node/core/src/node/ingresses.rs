@@ -1,12 +1,12 @@
-//! Which Ingresses this cluster serves. Their rules are in [`skein_model::network::ingress`].
+//! Which Ingresses this cluster serves. Their rules are in [`skein_netplan::ingress`].
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 use skein_crdt_state::{Hlc, Kind};
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::ingress::{CLASS_KIND, INGRESS_KIND, is_served};
 use skein_model::release::THIRD_RELEASE;
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND, is_served};
 
 use super::Node;
 

@@ -12,13 +12,13 @@ use skein_gossip::{NodeId, Offence};
 use skein_model::copies::{Inventory, Order};
 use skein_model::fitness::{Findings, Scarcity};
 use skein_model::lease::Fence;
-use skein_model::network::planner::{Host, Observed};
 use skein_model::paths::Link;
 use skein_model::rendered::ProjectedChange;
 use skein_model::request::{
     AdmissionError, AdmissionRequest, LeaveError, RequestId, RotateError, WriteError, WriteReply, WriteRequest,
 };
 use skein_model::runtime::{RuntimeAction, RuntimeEvent};
+use skein_netplan::planner::{Host, Observed};
 
 /// The largest control frame, in bytes; what is longer goes by the bulk lane.
 pub const MAX_CONTROL_BYTES: usize = 16 * 1024;
@@ -109,9 +109,9 @@ pub enum Input {
     /// The addresses in the pod network at which no other node answers; again for as long as there are any.
     TunnelsBlocked(BTreeSet<Ipv4Addr>),
     /// The tunnel's peers as the daemon's last run left them. It comes before the first plan, if at all.
-    TunnelPeers(Vec<skein_model::network::plan::Peer>),
+    TunnelPeers(Vec<skein_netplan::plan::Peer>),
     /// The path of each far peer that has one, by its address in the pod network; on every change.
-    TunnelPaths(std::collections::BTreeMap<Ipv4Addr, skein_model::network::chooser::Way>),
+    TunnelPaths(std::collections::BTreeMap<Ipv4Addr, skein_netplan::chooser::Way>),
     /// What came of the pod network's plan; on every change.
     NetworkObserved(Observed),
     /// The address at which a member was connected.

@@ -17,26 +17,24 @@ use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, StoreChange,
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::custom::is_custom;
-use skein_model::network::action::Action;
-use skein_model::network::address::{API_SERVICE, Refusal, ServiceAllocator};
-use skein_model::network::endpoints::{Endpoints, NameIn};
-use skein_model::network::exposure::{Exposure, without_foreign_names};
-use skein_model::network::ingress::{CLASS_KIND, INGRESS_KIND};
-use skein_model::network::lan;
-use skein_model::network::names::Zone;
-use skein_model::network::objects::{
-    RANGE_KIND, range_edit, range_name, range_of, subnet_edits, subnet_of_node, subnets,
-};
-use skein_model::network::plan::Plan;
-use skein_model::network::planner::{Host, NetworkPlanner, Observed, PortRefusal, Sources};
-use skein_model::network::policy::Policies;
-use skein_model::network::service::SERVICE_KIND;
-use skein_model::network::subnet::{ClusterRange, address_of_node};
 use skein_model::objects::NODE_KIND;
 use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::network::PodNetwork;
 use skein_model::status::{Event, NetworkStatus, NodeStatus};
+use skein_netplan::action::Action;
+use skein_netplan::address::{API_SERVICE, Refusal, ServiceAllocator};
+use skein_netplan::endpoints::{Endpoints, NameIn};
+use skein_netplan::exposure::{Exposure, without_foreign_names};
+use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND};
+use skein_netplan::lan;
+use skein_netplan::names::Zone;
+use skein_netplan::objects::{RANGE_KIND, range_edit, range_name, range_of, subnet_edits, subnet_of_node, subnets};
+use skein_netplan::plan::Plan;
+use skein_netplan::planner::{Host, NetworkPlanner, Observed, PortRefusal, Sources};
+use skein_netplan::policy::Policies;
+use skein_netplan::service::SERVICE_KIND;
+use skein_netplan::subnet::{ClusterRange, address_of_node};
 use skein_values::kind::EVENT_KIND;
 
 use super::{Node, Wait};

@@ -1,13 +1,13 @@
-//! Whether this node is public, and what it offers the internet. The rules are in [`skein_model::network::public`].
+//! Whether this node is public, and what it offers the internet. The rules are in [`skein_netplan::public`].
 
 use std::net::SocketAddr;
 
 use skein_crdt_state::Scalar;
 use skein_gossip::NodeId;
-use skein_model::network::public::{LABEL_LEAF, Offer, is_global};
 use skein_model::paths::{Link, Route};
 use skein_model::release::THIRD_RELEASE;
 use skein_model::status::NodeStatus;
+use skein_netplan::public::{LABEL_LEAF, Offer, is_global};
 
 use super::Node;
 

@@ -7,10 +7,10 @@ use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey};
 pub(super) use skein_values::kind::{ENDPOINTS_KIND, SLICE_KIND};
 
-use skein_model::network::address::API_SERVICE;
-use skein_model::network::endpoints::{Endpoint, Endpoints, NameIn};
-use skein_model::network::service::{SERVICE_KIND, ServiceSpec, ServiceType, protocol_name};
 use skein_model::rendered::api_names;
+use skein_netplan::address::API_SERVICE;
+use skein_netplan::endpoints::{Endpoint, Endpoints, NameIn};
+use skein_netplan::service::{SERVICE_KIND, ServiceSpec, ServiceType, protocol_name};
 
 use super::facts::POD_KIND;
 use super::{ApiRef, Made, Projection, Rendered, Sources};

@@ -13,9 +13,6 @@ pub(super) use skein_values::kind::POD_KIND;
 use skein_control::controllers::WorkloadKind;
 use skein_model::copies;
 use skein_model::devices::{self, DEVICES};
-use skein_model::network::ingress;
-use skein_model::network::objects::{RANGE_KIND, range_of};
-use skein_model::network::service::SERVICE_KIND;
 use skein_model::objects::account::{ACCOUNT_KIND, Account};
 use skein_model::objects::autoscaler::AUTOSCALING;
 use skein_model::objects::budget::BUDGET_KIND;
@@ -27,6 +24,9 @@ use skein_model::objects::{DAEMON_SET_KIND, NAMESPACE_KIND};
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::{Bids, SLOT_KIND, pod_uid};
 use skein_model::status::{Bid, NodeStatus, PodStatus, STORAGE, storage_of};
+use skein_netplan::ingress;
+use skein_netplan::objects::{RANGE_KIND, range_of};
+use skein_netplan::service::SERVICE_KIND;
 
 use super::autoscaling::Autoscaling;
 use super::budgets::Budgets;
@@ -400,7 +400,7 @@ impl Facts {
             skein_model::terminating_pod::KIND => self.learn_pod_record(sources.store, key, open),
             SERVICE_KIND | ingress::INGRESS_KIND => self.service(sources, key, open),
             ingress::CLASS_KIND => open.extend(self.balancers.iter().chain([key]).cloned().map(Unit::Object)),
-            _ if skein_model::network::lan::is_settings(key) => {
+            _ if skein_netplan::lan::is_settings(key) => {
                 open.extend(self.balancers.iter().chain([key]).cloned().map(Unit::Object));
             }
             DAEMON_SET_KIND => self.daemon_set(sources, key, open),

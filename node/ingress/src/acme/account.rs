@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
-use skein_model::network::endpoints::NameIn;
+use skein_netplan::endpoints::NameIn;
 
 use super::order::explain;
 use super::{ACCOUNT, Cluster, Settings};

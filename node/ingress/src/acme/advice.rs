@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use instant_acme::{CertificateIdentifier, Error};
 use serde_json::{Value, json};
-use skein_model::network::endpoints::NameIn;
 use skein_model::release::THIRD_RELEASE;
+use skein_netplan::endpoints::NameIn;
 
 use super::account::Stored;
 use super::order::explain;

@@ -1,8 +1,8 @@
 //! Which certificate authority is asked, and for which hosts.
 
 use serde_json::Value;
-use skein_model::network::ingress::Certificate;
-use skein_model::network::public::is_public_name;
+use skein_netplan::ingress::Certificate;
+use skein_netplan::public::is_public_name;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 

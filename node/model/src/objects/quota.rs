@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skein_values::json::elements;
 pub use skein_values::kind::QUOTA_KIND;
+use skein_values::kind::SERVICE_KIND;
 use skein_values::selector::lenient::Condition;
 
 use super::POD_KIND;
@@ -14,7 +15,6 @@ use super::needs::{EPHEMERAL_STORAGE, PodNeeds};
 use super::persistent_volume::VolumeRequest;
 use super::quantity::{Quantity, format_bytes};
 use super::volume_claim::{LOCAL_CLASS, VOLUME_CLAIM_KIND};
-use crate::network::service::SERVICE_KIND;
 
 /// Resources that every container must specify if a quota limits them.
 const MANDATORY: [(&str, &str); 4] =

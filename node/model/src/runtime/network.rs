@@ -11,6 +11,22 @@ use super::ContainerRef;
 
 /// The name of the pause container, which holds a pod's network. Pod containers have lower-case names, so none collides.
 pub const SANDBOX: &str = "POD";
+/// Where pods find their gateway and the names, on every node.
+pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
+/// The cluster's DNS suffix.
+pub const ZONE: &str = "cluster.local";
+
+/// The protocols that have ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Protocol {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+    /// SCTP.
+    Sctp,
+}
 
 /// A pod's network. Answered by `Started` with the address as [`super::ContainerInfo::ip`], or by `StartFailed`. If it already exists, the
 /// runtime changes its address without restarting anything.

@@ -5,8 +5,8 @@
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use serde_json::{Value, json};
-use skein_model::network::endpoints::{Endpoints, NameIn};
-use skein_model::network::service::ServiceSpec;
+use skein_netplan::endpoints::{Endpoints, NameIn};
+use skein_netplan::service::ServiceSpec;
 
 use super::answer::{Outcome, UpstreamResult, answer};
 use super::zone::Zone;

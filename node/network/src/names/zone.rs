@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, RecordType};
 use ipnet::{IpNet, Ipv4Net};
-use skein_model::network::names::{Record, ZONE, of_pod};
+use skein_netplan::names::{Record, ZONE, of_pod};
 
 use super::Names;
 use crate::plan::GATEWAY;

@@ -5,7 +5,7 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use skein_model::network::plan::{NotAKey, PublicKey};
+use skein_netplan::plan::{NotAKey, PublicKey};
 use zeroize::{Zeroize as _, Zeroizing};
 
 /// The private key. It is stored in one root-only file and never displayed.

@@ -1,11 +1,11 @@
-//! What visitors with global addresses reach on a [guarded](skein_model::network::public) node, and what on none.
+//! What visitors with global addresses reach on a [guarded](skein_netplan::public) node, and what on none.
 //!
 //! There their packets are translated only for public Services. All others arrive at the host as they were sent, as if there were no Services
 //! and no host ports, and so the host's own firewall applies to them.
 
 use std::net::IpAddr;
 
-use skein_model::network::public::PRIVATE_RANGES;
+use skein_netplan::public::PRIVATE_RANGES;
 
 use super::services::key_of;
 use super::{Table, set};

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use skein_model::network::chooser::wire::{self, OPENER, TO_RELAY};
-use skein_model::network::chooser::{Chooser, Hop, Member, Output, Routes, Way};
+use skein_netplan::chooser::wire::{self, OPENER, TO_RELAY};
+use skein_netplan::chooser::{Chooser, Hop, Member, Output, Routes, Way};
 
 use super::peers::{PeerTable, lock};
 use super::stream::Stream;

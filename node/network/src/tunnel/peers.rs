@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
-use skein_model::network::chooser::wire;
+use skein_netplan::chooser::wire;
 
 use super::{Mesh, resolve};
 use crate::plan::{self, Endpoint, PEER_ENDPOINTS_LIMIT, PEERS_LIMIT};

@@ -10,7 +10,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use skein_model::network::chooser::wire::{self, FRAME_HEAD_BYTES, MAX_RELAYED_BYTES};
+use skein_netplan::chooser::wire::{self, FRAME_HEAD_BYTES, MAX_RELAYED_BYTES};
 
 use super::peers::lock;
 

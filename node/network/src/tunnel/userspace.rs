@@ -18,8 +18,8 @@ use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use nix::poll::{PollFd, PollFlags, poll};
-use skein_model::network::chooser::Way;
-use skein_model::network::chooser::wire::{FROM_RELAY, PROBE, relay_run, split_header};
+use skein_netplan::chooser::Way;
+use skein_netplan::chooser::wire::{FROM_RELAY, PROBE, relay_run, split_header};
 use tun_rs::{GROTable, IDEAL_BATCH_SIZE, SyncDevice, VIRTIO_NET_HDR_LEN};
 
 use self::outbox::Outbox;

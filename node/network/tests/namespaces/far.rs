@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use skein_gossip::NodeId;
-use skein_model::network::chooser::Way;
+use skein_netplan::chooser::Way;
 use skein_network::plan::{Far, Peer};
 use skein_network::process;
 use skein_network::tunnel::PORT;

@@ -12,9 +12,9 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use serde_json::json;
-use skein_model::network::endpoints::Endpoints;
-use skein_model::network::names::Zone;
-use skein_model::network::service::ServiceSpec;
+use skein_netplan::endpoints::Endpoints;
+use skein_netplan::names::Zone;
+use skein_netplan::service::ServiceSpec;
 use skein_network::names::{Names, free_port};
 use skein_network::process;
 

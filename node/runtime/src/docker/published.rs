@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bollard::models::PortSummaryTypeEnum;
 use bollard::query_parameters::ListContainersOptions;
-use skein_model::network::plan::Protocol;
+use skein_model::runtime::network::Protocol;
 
 use super::{DockerEngine, messages};
 

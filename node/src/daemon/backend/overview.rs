@@ -11,9 +11,9 @@ use skein_ingress::Problem;
 use skein_kube::resource::{EVENTS, SERVED, SERVICE_ACCOUNTS};
 use skein_model::conflicts::{self, Conflict, Setting};
 use skein_model::custom;
-use skein_model::network::ingress::INGRESS_KIND;
 use skein_model::rendered::{ApiRef, rfc3339};
-use skein_web::status::{Backups, MAX_TROUBLES, MergedValue};
+use skein_netplan::ingress::INGRESS_KIND;
+use skein_status::{Backups, MAX_TROUBLES, MergedValue};
 
 use super::status_of;
 use crate::daemon::ingress::Report;

@@ -3,7 +3,7 @@
 use skein_core::node::Node;
 use skein_gossip::NodeId;
 use skein_model::paths::{Route, TunnelPath};
-use skein_web::status::{Place, SiteFacts};
+use skein_status::{Place, SiteFacts};
 
 fn name_of(node: &Node, id: &NodeId) -> String {
     node.projection().node_name(id).to_string()

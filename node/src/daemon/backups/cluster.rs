@@ -28,13 +28,13 @@ use skein_kube::resource::{
 };
 use skein_kube::time::rfc3339;
 use skein_model::custom::{DEFINITION_KIND, STATUS_VERSION};
-use skein_model::network::objects::range_of;
 use skein_model::objects::home::Home;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::Flag;
 use skein_model::release::THIRD_RELEASE;
 use skein_model::rendered::LazyValue;
 use skein_model::runtime::reference::familiar;
+use skein_netplan::objects::range_of;
 use skein_runtime::volumes::markers::{self, Presence};
 use skein_values::image::OWN_TAGS;
 
@@ -183,7 +183,7 @@ fn is_lock(store: &Store, key: &ObjectKey) -> bool {
 
 /// The keys of the workloads whose pods share their images, by their uids.
 fn workload_keys(node: &Node) -> BTreeMap<String, String> {
-    let kinds = SERVED.iter().filter(|of| skein_web::status::is_workload(of.kind_name) && ***of != PODS);
+    let kinds = SERVED.iter().filter(|of| skein_status::is_workload(of.kind_name) && ***of != PODS);
     let mut keys = BTreeMap::new();
     for kind in kinds.map(|of| of.kind()) {
         let all = node.store().live(&kind).map(|object| object.key());

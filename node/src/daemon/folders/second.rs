@@ -8,7 +8,7 @@ use skein_core::node::Node;
 use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
 use skein_model::objects::volume_claim::{self, VOLUME_CLAIM_KIND};
-use skein_web::status::SecondFolder;
+use skein_status::SecondFolder;
 
 use crate::daemon::peer_calls::name_of;
 

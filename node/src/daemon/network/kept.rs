@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use skein_model::network::exposure::NodePort;
+use skein_netplan::exposure::NodePort;
 use tracing::warn;
 
 /// The file in the data directory.
@@ -72,7 +72,7 @@ fn read(path: &Path) -> io::Result<Vec<NodePort>> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use skein_model::network::exposure::{HTTP, HTTPS};
+    use skein_netplan::exposure::{HTTP, HTTPS};
 
     use super::*;
 

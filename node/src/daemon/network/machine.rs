@@ -8,8 +8,8 @@ use ipnet::Ipv4Net;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
-use skein_model::network::plan::{DEVICE, GATEWAY, POD_LINK_PREFIX, Protocol, TUNNEL_OVERHEAD};
 use skein_net::is_container_bridge;
+use skein_netplan::plan::{DEVICE, GATEWAY, POD_LINK_PREFIX, Protocol, TUNNEL_OVERHEAD};
 
 use super::upstream;
 
@@ -23,13 +23,13 @@ const FIRST_TEMPORARY_PORT: u16 = 32768;
 /// The host's network state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Machine {
-    /// See [`skein_model::network::planner::Host::networks`].
+    /// See [`skein_netplan::planner::Host::networks`].
     pub(super) networks: Vec<Ipv4Net>,
-    /// See [`skein_model::network::planner::Host::ports_in_use`].
+    /// See [`skein_netplan::planner::Host::ports_in_use`].
     pub(super) ports_in_use: BTreeSet<(Protocol, u16)>,
-    /// See [`skein_model::network::planner::Host::inner_listeners`].
+    /// See [`skein_netplan::planner::Host::inner_listeners`].
     pub(super) inner_listeners: BTreeSet<(Ipv4Addr, Protocol, u16)>,
-    /// See [`skein_model::network::planner::Host::mtu`].
+    /// See [`skein_netplan::planner::Host::mtu`].
     pub(super) mtu: u32,
     /// Its DNS servers.
     pub(super) upstream: Vec<SocketAddr>,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use skein_core::node::Input;
-use skein_model::network::plan::LanAddress;
-use skein_model::network::planner::Observed;
+use skein_netplan::plan::LanAddress;
+use skein_netplan::planner::Observed;
 use skein_network::lan::Addresses;
 use tokio::sync::watch;
 use tracing::info;

@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 
-use skein_model::network::address::API_SERVICE;
-use skein_model::network::names::Zone;
-use skein_model::network::plan::{Backend, Plan, Pod};
+use skein_netplan::address::API_SERVICE;
+use skein_netplan::names::Zone;
+use skein_netplan::plan::{Backend, Plan, Pod};
 use skein_network::names::Names;
 use skein_network::process::{self, Api};
 use skein_network::tunnel::Mesh;
@@ -70,7 +70,7 @@ pub(super) fn api(plan: &Plan) -> Option<Api> {
     let (own, others): (Vec<Backend>, Vec<Backend>) = port.endpoints.iter().partition(|one| one.here);
     port.endpoints = own;
     let tunnel_of = |other: &Backend| {
-        let is_it = |at: &skein_model::network::plan::Endpoint| at.address == other.address;
+        let is_it = |at: &skein_netplan::plan::Endpoint| at.address == other.address;
         plan.peers.iter().find(|peer| peer.endpoints.iter().any(is_it)).map(|peer| peer.address)
     };
     let mut tunnels: Vec<SocketAddrV4> =
@@ -87,7 +87,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::Ipv4Addr;
 
-    use skein_model::network::plan::{Name, Protocol, Reach, Service, ServicePort};
+    use skein_netplan::plan::{Name, Protocol, Reach, Service, ServicePort};
 
     use super::super::tests::plan;
     use super::*;

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use nix::net::if_::if_nametoindex;
-use skein_model::network::plan::GATEWAY;
+use skein_netplan::plan::GATEWAY;
 
 /// The host's resolver configuration.
 const OWN: &str = "/etc/resolv.conf";

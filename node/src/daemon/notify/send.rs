@@ -54,7 +54,7 @@ mod tests {
 
     use serde_json::{Value, json};
     use skein_notify::{Notifier, Records};
-    use skein_web::status::{Facts, Level, Status, Trouble};
+    use skein_status::{Facts, Level, Status, Trouble};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 

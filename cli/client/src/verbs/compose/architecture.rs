@@ -1,7 +1,7 @@
 //! The architecture that an image is built for, if its file names none. Docker would take this computer's, which no machine of the
 //! cluster may have, as with a Mac and PCs.
 
-use skein_web::status::Machine;
+use skein_status::Machine;
 
 use crate::client::Client;
 use crate::failure::Failure;

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use skein_compose::plan::{self, OldVolumes, Request, Up};
 use skein_compose::progress::{self, Service, Stage};
 use skein_compose::{Cluster, Options, Project, familiar, path_of};
-use skein_web::status::Status;
+use skein_status::Status;
 use tokio::time::{Instant, sleep};
 
 use super::steps::{self, ASK_EVERY};

@@ -13,9 +13,9 @@ use skein_api::backend::{
 };
 use skein_api::managers;
 use skein_crdt_state::{Hlc, Leaf, LeafPath, ObjectKey};
-use skein_model::network::address::ServiceAllocator;
-use skein_model::network::subnet::ClusterRange;
 use skein_model::rendered::Managers;
+use skein_netplan::address::ServiceAllocator;
+use skein_netplan::subnet::ClusterRange;
 
 use super::{ApiRef, BORN_MS, Fake, Inner, Rendered, kind};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
-use skein_model::network::objects::{range_edit, range_name, range_of, subnet_edits, subnets};
-use skein_model::network::subnet::{ClusterRange, Subnets};
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
+use skein_netplan::objects::{range_edit, range_name, range_of, subnet_edits, subnets};
+use skein_netplan::subnet::{ClusterRange, Subnets};
 
 use super::world::World;
 

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use skein_gossip::{NodeId, Now};
-use skein_model::network::chooser::{Way, is_private};
-use skein_model::network::objects::{range_of, subnets};
-use skein_model::network::plan::{Far, PEER_ENDPOINTS_LIMIT, Peer, Plan};
-use skein_model::network::planner::Host;
-use skein_model::network::subnet::{Subnets, address_of_node};
 use skein_model::paths::{Route, TunnelPath};
+use skein_netplan::chooser::{Way, is_private};
+use skein_netplan::objects::{range_of, subnets};
+use skein_netplan::plan::{Far, PEER_ENDPOINTS_LIMIT, Peer, Plan};
+use skein_netplan::planner::Host;
+use skein_netplan::subnet::{Subnets, address_of_node};
 
 use super::Node;
 
@@ -99,7 +99,7 @@ impl Node {
     }
 
     /// Where a far peer may answer. The source of a connection that it has made through a NAT is not among these, see
-    /// [`skein_model::network::chooser`].
+    /// [`skein_netplan::chooser`].
     fn addresses_without_punch(&self, node: &NodeId, peer: &Peer, host: &Host) -> Vec<SocketAddr> {
         let port = self.network.members.get(node).map(|status| status.network.port);
         let link =

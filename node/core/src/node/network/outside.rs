@@ -1,4 +1,4 @@
-//! How the cluster is reached from outside: feeds [`skein_model::network::exposure`] with the cluster's objects, writes its notes into
+//! How the cluster is reached from outside: feeds [`skein_netplan::exposure`] with the cluster's objects, writes its notes into
 //! Services, and says what keeps visitors out.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,15 +7,15 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde_json::Value;
 use skein_crdt_state::Kind;
 use skein_gossip::{NodeId, Now};
-use skein_model::network::arp::ArpState;
-use skein_model::network::endpoints::NameIn;
-use skein_model::network::exposure::{Exposure, NodePort, Notes, ports_of_ingress};
-use skein_model::network::lan::{OwnAddress, Settings, SettingsError};
-use skein_model::network::planner::{Host, Observed, Older};
-use skein_model::network::service::{SERVICE_KIND, ServiceSpec, ServiceType};
-use skein_model::network::visits;
 use skein_model::release::THIRD_RELEASE;
 use skein_model::rendered::ApiRef;
+use skein_netplan::arp::ArpState;
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::exposure::{Exposure, NodePort, Notes, ports_of_ingress};
+use skein_netplan::lan::{OwnAddress, Settings, SettingsError};
+use skein_netplan::planner::{Host, Observed, Older};
+use skein_netplan::service::{SERVICE_KIND, ServiceSpec, ServiceType};
+use skein_netplan::visits;
 use skein_values::kind::{POD_KIND, POLICY_KIND};
 use skein_values::time::parse_rfc3339;
 

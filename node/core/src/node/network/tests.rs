@@ -3,11 +3,11 @@
 
 use serde_json::json;
 use skein_crdt_state::{Edit, Scalar};
-use skein_model::network::chooser::Way;
-use skein_model::network::plan::{Far, Peer};
-use skein_model::network::policy::POLICY_KIND;
-use skein_model::network::subnet::Subnets;
 use skein_model::objects::{PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
+use skein_netplan::chooser::Way;
+use skein_netplan::plan::{Far, Peer};
+use skein_netplan::policy::POLICY_KIND;
+use skein_netplan::subnet::Subnets;
 
 use super::super::fixture::{Host as Fixture, TOKEN, keys, now};
 use super::super::{Effect, Input};

@@ -1,8 +1,8 @@
 //! When a cluster agrees on a release.
 #![allow(clippy::unwrap_used)]
 use super::super::fixture::{config, keys, now};
-use skein_model::network::ingress::INGRESS_KIND;
 use skein_model::release::{SUPPORTED_RELEASE, THIRD_RELEASE};
+use skein_netplan::ingress::INGRESS_KIND;
 
 use super::super::{Effect, Input, NodeConfig, founding_row};
 use super::*;

@@ -1,8 +1,8 @@
 //! Tests of rendered Service endpoints in a cluster with a pod network.
 
-use skein_model::network::objects::{range_edit, range_name};
-use skein_model::network::subnet::ClusterRange;
 use skein_model::status::NetworkStatus;
+use skein_netplan::objects::{range_edit, range_name};
+use skein_netplan::subnet::ClusterRange;
 
 use super::*;
 

@@ -3,9 +3,7 @@
 use serde::Deserialize;
 
 use super::{PodSpec, or_default};
-use crate::network::names::ZONE;
-use crate::network::plan::GATEWAY;
-use crate::runtime::network::Dns;
+use crate::runtime::network::{Dns, GATEWAY, ZONE};
 
 /// The `ndots` option of pods that use cluster DNS.
 const NDOTS: &str = "ndots:5";

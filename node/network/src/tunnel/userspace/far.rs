@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use skein_model::network::chooser::TICK;
+use skein_netplan::chooser::TICK;
 use tun_rs::IDEAL_BATCH_SIZE;
 
 use super::{ANSWER_BYTES, INDIRECT, Inbox, Shared};

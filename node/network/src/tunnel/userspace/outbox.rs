@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use boringtun::noise::TunnResult;
-use skein_model::network::chooser::Hop;
-use skein_model::network::chooser::wire::{HEADER_BYTES, TO_RELAY, header};
+use skein_netplan::chooser::Hop;
+use skein_netplan::chooser::wire::{HEADER_BYTES, TO_RELAY, header};
 
 use super::{DATA, PACKET_BYTES, Shared};
 use crate::tunnel::mss;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::network::service::ServiceSpec;
+use crate::service::ServiceSpec;
 
 fn name(name: &str) -> NameIn {
     ("shop".into(), name.into())

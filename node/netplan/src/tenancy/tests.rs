@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::network::ingress::Routing;
-use crate::network::names::{Record, Zone};
+use crate::ingress::Routing;
+use crate::names::{Record, Zone};
 
 /// The user with rights in all namespaces. Each other has those in the namespaces that begin with its name.
 const ADMIN: &str = "admin";

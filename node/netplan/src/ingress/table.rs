@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::options::Options;
 use super::pattern::{Pattern, Rewrite};
-use crate::network::endpoints::NameIn;
-use crate::network::public::Audience;
+use crate::endpoints::NameIn;
+use crate::public::Audience;
 
 /// One port of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

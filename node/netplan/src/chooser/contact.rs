@@ -7,8 +7,8 @@ use super::path::{Path, SHORT_TIMEOUT};
 use super::punch::{Ends, Note, Punch, SILENCE, Step};
 use super::wire::{self, Body, Probe, Ticket};
 use super::{Member, Output, Own, Way};
-use crate::network::plan::PEER_ENDPOINTS_LIMIT;
-use crate::paths::MAX_RELAYS;
+use crate::plan::PEER_ENDPOINTS_LIMIT;
+use skein_model::paths::MAX_RELAYS;
 
 /// The most paths to one member. Beyond that a new one replaces one that is down and not planned, or is left out.
 const MAX_PATHS: usize = 24;

@@ -18,7 +18,7 @@ use super::arp::ArpState;
 use super::endpoints::NameIn;
 use super::exposure::{HTTP, HTTPS, NodePort};
 use super::service::ServiceSpec;
-use crate::objects::NAMESPACE_KIND;
+use skein_model::objects::NAMESPACE_KIND;
 
 /// The namespace and name of the ConfigMap with the [`Settings`].
 pub const SETTINGS: (&str, &str) = ("kube-system", "skein-addresses");

@@ -30,8 +30,7 @@ use super::public::Audience;
 use super::service::{Port, ServiceSpec, ServiceType, Target};
 use super::tenancy::{Asset, Confinement, Losses};
 
-/// The stored kind of Ingresses.
-pub const INGRESS_KIND: &str = "Ingress.networking.k8s.io";
+pub use skein_values::kind::INGRESS_KIND;
 /// The stored kind of IngressClasses.
 pub const CLASS_KIND: &str = "IngressClass.networking.k8s.io";
 /// The `spec.controller` of IngressClasses that skein serves.

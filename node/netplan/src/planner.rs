@@ -20,7 +20,7 @@ use super::plan::{
 use super::policy::Policies;
 use super::service::{ServiceSpec, ServiceType};
 use super::subnet::{ClusterRange, Subnets, address_of_node};
-use crate::status::NodeStatus;
+use skein_model::status::NodeStatus;
 
 /// Why nobody gets one of [`Host::kept_ports`].
 pub const KEPT: &str = "a process of this machine listens there, or did within the last minute";
@@ -365,7 +365,7 @@ mod tests {
     use super::super::endpoints::PodFacts;
     use super::super::lan::Settings;
     use super::*;
-    use crate::status::NetworkStatus;
+    use skein_model::status::NetworkStatus;
 
     fn id(n: u8) -> NodeId {
         NodeId([n; 32])

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use skein_values::dns::CONFINED_ANNOTATION;
 
 use super::{Asset, Confinement, Holding, Losses, Request, holdings_of_ingress, holdings_of_service};
-use crate::network::endpoints::NameIn;
-use crate::network::ingress::gate_of;
-use crate::network::service::ServiceSpec;
+use crate::endpoints::NameIn;
+use crate::ingress::gate_of;
+use crate::service::ServiceSpec;
 
 /// The value of the annotation by which an administrator shares all that an object has.
 const LIFTED: &str = "false";

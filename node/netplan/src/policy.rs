@@ -13,7 +13,7 @@ pub use skein_values::kind::POLICY_KIND;
 use super::endpoints::{Endpoints, NameIn, PodFacts};
 use super::plan::{Allowed, Block, Name, Peers, Policy, PortRange, Protocol};
 use super::service::{number, protocol};
-use crate::objects::selector::LabelSelector;
+use skein_model::objects::selector::LabelSelector;
 
 /// With this annotation set to `true`, a policy also admits all that is no pod: the Ingress proxies, and those who come to a published
 /// port. No `ipBlock` can say that, since each node has its address among those of its pods.

@@ -3,8 +3,6 @@
 //! Every plan is valid. Of two entries with the same address and port the first wins, and entries beyond a limit are dropped, so one
 //! mistake never breaks the network for others.
 
-mod key;
-
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,10 +13,9 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use skein_gossip::NodeId;
 
-pub use self::key::{NotAKey, PublicKey};
+pub use skein_model::runtime::network::{GATEWAY, Protocol};
+pub use skein_model::tunnel_key::{NotAKey, PublicKey};
 
-/// Where pods find their gateway and the names, on every node.
-pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The device that leads to other nodes.
 pub const DEVICE: &str = "skein0";
 /// The name prefix of pod links on the host side. With [`DEVICE`], `sk` matches all our links.
@@ -196,18 +193,6 @@ pub struct Pod {
     /// Whether it also finds its DNS server where Docker has one, at 127.0.0.11. That address is then no longer its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_docker_dns: bool,
-}
-
-/// The protocols that have ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "UPPERCASE")]
-pub enum Protocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-    /// SCTP.
-    Sctp,
 }
 
 impl fmt::Display for Protocol {

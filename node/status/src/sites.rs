@@ -5,23 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::words::list;
-use super::{Facts, Level, Machine, Trouble};
-
-/// Where a machine is, and how the one that answers reaches it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Place {
-    /// Its site; empty if that is not known.
-    pub site: String,
-    /// Whether it moves or sleeps.
-    pub roams: bool,
-    /// What carries its link: `direct`, `tunnel` or `relay NAME`. `None`: it has no measured link.
-    pub path: Option<String>,
-    /// What carries its pods' packets: `direct`, `relay NAME` or `stream`. `None`: it is near, or nothing does.
-    pub tunnel: Option<String>,
-    /// The lowest round trip of its link, in milliseconds.
-    pub round_trip_ms: Option<u64>,
-}
+use super::{Facts, Level, Machine, Place, Trouble};
 
 /// What a status needs to know of sites.
 #[derive(Debug, Clone, Default)]
@@ -32,34 +16,6 @@ pub struct SiteFacts {
     pub sole_relay: Option<String>,
     /// The machines whose release keeps sites from working.
     pub must_upgrade: Vec<String>,
-}
-
-impl Place {
-    /// Whether its link goes through another machine or the tunnel.
-    #[must_use]
-    pub fn is_indirect(&self) -> bool {
-        self.path.as_ref().is_some_and(|path| path != "direct")
-    }
-
-    /// Whether there is anything to tell about these places: most clusters have one site, and only direct links.
-    #[must_use]
-    pub fn differ<'a>(places: impl IntoIterator<Item = &'a Place>) -> bool {
-        let mut sites = BTreeSet::new();
-        places.into_iter().any(|place| {
-            sites.extend(Some(&place.site).filter(|site| !site.is_empty()));
-            sites.len() > 1 || place.roams || place.is_indirect()
-        })
-    }
-
-    /// Such as `site home; link: relay vps, 41 ms; pods: direct`.
-    #[must_use]
-    pub fn describe(&self) -> String {
-        let site = (!self.site.is_empty()).then(|| format!("site {}", self.site));
-        let link = self.path.as_ref().zip(self.round_trip_ms).map(|(path, ms)| format!("link: {path}, {ms} ms"));
-        let pods = self.tunnel.as_ref().map(|tunnel| format!("pods: {tunnel}"));
-        let parts = [site, self.roams.then(|| "roams".to_owned()), link, pods];
-        parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
-    }
 }
 
 impl Machine {

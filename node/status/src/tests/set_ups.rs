@@ -6,9 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::NOW_MS;
-use crate::status::{
-    About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, Facts, FailingTarget, Fill, Leader, Status,
-};
+use crate::{About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, Facts, FailingTarget, Fill, Leader, Status};
 
 const PAGE: &str = include_str!("../../../../../docs/operate/troubleshooting.md");
 const HOUR_MS: u64 = 3_600_000;

@@ -12,7 +12,7 @@ use skein_values::json::elements;
 
 use super::plan::Protocol;
 use super::service::{Port, ServiceSpec, Target, number, protocol};
-use crate::objects::needs::{is_sidecar, text_map};
+use skein_model::objects::needs::{is_sidecar, text_map};
 
 /// The label that names the Service of a manually managed slice.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";

@@ -22,8 +22,7 @@ use super::plan::GATEWAY;
 use super::service::{Port, ServiceSpec, ServiceType};
 use super::tenancy::{Asset, Losses};
 
-/// The cluster's DNS suffix.
-pub const ZONE: &str = "cluster.local";
+pub use skein_model::runtime::network::ZONE;
 /// The label above shared networks. It is no top-level domain, or a network's name would hide a site from all who search the zone.
 const SHARED: &str = "shared-net";
 /// Which specification the names follow: the answer for `dns-version`.

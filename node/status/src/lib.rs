@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+pub use skein_wire::Place;
 
 pub use self::accounts::StrictAccount;
 pub use self::admission::Unadmitted;
@@ -37,7 +38,7 @@ pub use self::checkup::{
 };
 pub use self::merge::{Merge, MergedValue};
 pub use self::notifications::FailingTarget;
-pub use self::sites::{Place, SiteFacts};
+pub use self::sites::SiteFacts;
 use self::words::count;
 pub use self::workloads::is_workload;
 

@@ -8,7 +8,7 @@ use skein_crdt_state::{Edit, Kind, Leaf, NameKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 
 use super::subnet::{ClusterRange, Subnets};
-use crate::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
+use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 
 /// The kind of the object with the cluster's range; there is one, of this name.
 pub const RANGE_KIND: &str = "PodNetwork.skein.dev";

@@ -12,7 +12,7 @@ pub use skein_values::kind::SERVICE_KIND;
 
 use super::plan::{Protocol, Reach};
 use super::tenancy::{Asset, Confinement};
-use crate::objects::needs::text_map;
+use skein_model::objects::needs::text_map;
 
 /// The annotation with a Service's comma-separated aliases in its namespace. They may contain characters that Kubernetes rejects, such
 /// as `_`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::table::Backend;
-use crate::network::endpoints::NameIn;
+use crate::endpoints::NameIn;
 
 /// When a request over HTTP is redirected to HTTPS.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

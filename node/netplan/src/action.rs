@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::names::Zone;
 use super::plan::Plan;
-use crate::runtime::network::PodNetwork;
+use skein_model::runtime::network::PodNetwork;
 
 /// Something to do for the pod network, see `Node::poll_network` in skein-core.
 #[derive(Debug, Clone, PartialEq, Eq)]
