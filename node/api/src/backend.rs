@@ -17,6 +17,7 @@ use skein_gossip::NodeId;
 pub use skein_kube::apply::Authored;
 use skein_model::consistency::{AccountConsistency, Consistency};
 use skein_model::custom::Stored;
+use skein_model::release::Features;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
 pub use skein_model::request::TokenRole;
 use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
@@ -394,9 +395,9 @@ pub trait Backend: LogSource + UsageSource {
     /// Explains an object's state, line by line: a pod by its name, anything else as `KIND/NAME`.
     fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>>;
 
-    /// The release that all members support.
-    fn release(&self) -> BoxFuture<'_, Result<u32, Stopped>> {
-        Box::pin(std::future::ready(Ok(skein_model::release::SUPPORTED_RELEASE)))
+    /// The features that all members support.
+    fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>> {
+        Box::pin(std::future::ready(Ok(Features::SUPPORTED)))
     }
 
     /// The hash of everything that is replicated, in hexadecimal.

@@ -9,7 +9,7 @@ use skein_kube::status::{Problem, Status};
 use skein_model::copies::PROVISIONER;
 use skein_model::objects::terminating::{CLAIM_PROTECTION, NAMESPACE_CONTENT, VOLUME_PROTECTION};
 use skein_model::objects::volume_claim::{Flag, VOLUME_PREFIX, named_by};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 use skein_values::storage;
 
@@ -81,7 +81,7 @@ fn name_of(object: &Rendered) -> &str {
 }
 
 async fn may_retain(shell: &Shell, target: &Target, field: &str) -> Result<(), Status> {
-    if shell.backend.release().await? >= THIRD_RELEASE {
+    if shell.backend.features().await?.has(Feature::RetainedVolumes) {
         return Ok(());
     }
     let (resource, problem) = (target.resource, Problem::invalid(field, &"Retain".into(), NOT_YET));
@@ -143,7 +143,7 @@ pub(super) async fn protection(
         _ => return Ok(None),
     };
     // The leader of an earlier release would never remove it.
-    Ok((is_needed && shell.backend.release().await? >= THIRD_RELEASE).then_some(finalizer))
+    Ok((is_needed && shell.backend.features().await?.has(Feature::ClaimProtection)).then_some(finalizer))
 }
 
 async fn is_in_use(shell: &Shell, claim: &Target) -> Result<bool, Status> {

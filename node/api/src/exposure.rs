@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SERVICES};
 use skein_kube::status::{Problem, Status};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_netplan::endpoints::{Endpoints, NameIn};
 use skein_netplan::exposure::{host_ports_of, ports_of_ingress};
 use skein_netplan::ingress::{NO_SERVICE, Routing, is_served};
@@ -30,7 +30,7 @@ pub(super) async fn warnings(shell: &Shell, target: &Target, new: &Value) -> Res
     }
     let services = shell.backend.list(SERVICES.kind(), None).await?;
     let mut warnings = shell.backend.port_warnings(target.object.clone(), new.clone()).await?;
-    let is_early = shell.backend.release().await? < THIRD_RELEASE;
+    let is_early = !shell.backend.features().await?.has(Feature::IngressAnnotations);
     warnings.extend(of_ingress(
         (target.object.namespace.clone(), target.object.name.clone()),
         new,

@@ -12,7 +12,7 @@ use skein_kube::status::{self, Problem, Status};
 use skein_kube::structure::FieldValidation;
 use skein_kube::time::rfc3339;
 use skein_model::objects::terminating::{FOREGROUND, ORPHAN, set_finalizers};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::{WriteOp, grace};
 use skein_model::slot::{PLACEMENT_LEAF, Placement, SLOT_KIND, is_workload, place};
 use skein_values::kind::IMMORTAL_NAMESPACES;
@@ -104,7 +104,7 @@ pub(super) async fn remove(
     };
     let mut warnings = Vec::new();
     // The leader of an earlier release collects nothing outside namespaces.
-    let can_wait = key.namespace().is_some() || shell.backend.release().await? >= THIRD_RELEASE;
+    let can_wait = key.namespace().is_some() || shell.backend.features().await?.has(Feature::ClusterOwners);
     if options.propagation == Propagation::Orphan {
         for dependent in dependents.iter().filter(|_| !options.dry_run) {
             disown(shell, asked, dependent, current).await?;

@@ -17,7 +17,7 @@ use skein_kube::status::{Problem, Status};
 use skein_model::devices::is_written;
 use skein_model::objects::pod::readiness;
 use skein_model::objects::quantity::Quantity;
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 use skein_model::slot::SLOT_KIND;
 
@@ -166,7 +166,7 @@ fn written_resources(status: &Value) -> Value {
 
 async fn check_resources(shell: &Shell, target: &Target, stored: &Value) -> Result<(), Status> {
     let mut problems = Vec::new();
-    if shell.backend.release().await? < THIRD_RELEASE {
+    if !shell.backend.features().await?.has(Feature::Devices) {
         problems.push(Problem::forbidden("status.capacity", "extended resources need all nodes upgraded"));
     }
     for (name, amount) in stored["status"]["capacity"].as_object().into_iter().flatten() {

@@ -17,7 +17,7 @@ use skein_gossip::NodeId;
 use skein_kube::authorize::Action;
 use skein_kube::resource::{PODS, Subresource};
 use skein_kube::status::Status;
-use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
+use skein_model::release::Feature;
 use skein_runtime::{ExecOptions, SessionError, StdStreams};
 use skein_streams::forward::{self, PORTS_LIMIT, Target};
 use skein_streams::{Client, PeerStream, serve_socket, serve_spdy};
@@ -136,7 +136,9 @@ async fn admit(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, part: Subreso
 /// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.
 async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wanted: &Wanted) -> Result<(), Status> {
     let user = match wanted {
-        Wanted::ExecWith { options, .. } if options.builtin && shell.backend.release().await? < FOURTH_RELEASE => {
+        Wanted::ExecWith { options, .. }
+            if options.builtin && !shell.backend.features().await?.has(Feature::BuiltinCommands) =>
+        {
             return Err(Status::bad_request("builtin needs all nodes upgraded; skein peers shows their versions"));
         }
         // The engine acts as root.
@@ -145,7 +147,7 @@ async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wante
         Wanted::Held { .. } => None,
         _ => return Ok(()),
     };
-    if shell.backend.release().await? < THIRD_RELEASE {
+    if !shell.backend.features().await?.has(Feature::ExecOptions) {
         let why = "user, workdir, env, detach and held need all nodes upgraded; skein peers shows their versions";
         return Err(Status::bad_request(why));
     }

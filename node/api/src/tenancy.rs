@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SERVICES};
 use skein_kube::status::Status;
 use skein_kube::validate::lan_name_of;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_netplan::tenancy::{self, Write};
 use skein_values::image::OWN_TAGS;
 use skein_values::kind::SYSTEM_NAMESPACE;
@@ -65,7 +65,8 @@ async fn confine(
         .iter()
         .filter_map(|service| Some((service.value["metadata"]["namespace"].as_str()?, lan_name_of(&service.value)?)));
     let lan_names: Vec<(&str, &str)> = [(SYSTEM_NAMESPACE, LAN_NAME)].into_iter().chain(lan_names).collect();
-    let (known, is_early) = (shell.known.now(&*shell.backend).await?, shell.backend.release().await? < FOURTH_RELEASE);
+    let (known, is_early) =
+        (shell.known.now(&*shell.backend).await?, !shell.backend.features().await?.has(Feature::Tenancy));
     let name = (target.object.namespace.clone(), target.object.name.clone());
     let named = all.iter().map(|other| (name_of(&other.value), &*other.value));
     let others: Vec<_> = named.filter(|(other, object)| *other != name && is_served(object)).collect();

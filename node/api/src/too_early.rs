@@ -3,8 +3,8 @@
 use serde_json::Value;
 use skein_kube::resource::REPLICATION_CONTROLLERS;
 use skein_kube::status::{Problem, Status};
-use skein_model::objects::needs::{fourth_feature, third_feature};
-use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
+use skein_model::objects::needs::{csi_volume, engine_option};
+use skein_model::release::Feature;
 
 use super::routes::Target;
 use super::shell::Shell;
@@ -12,12 +12,12 @@ use super::shell::Shell;
 /// # Errors
 /// 422 if the object begins to use a feature that not all nodes have.
 pub(super) async fn check(shell: &Shell, target: &Target, current: Option<&Value>, new: &Value) -> Result<(), Status> {
-    let Some((needed, feature)) = feature_of(new) else { return Ok(()) };
-    let was_needed = current.and_then(feature_of).is_some_and(|(before, _)| before >= needed);
-    if was_needed || shell.backend.release().await? >= needed {
+    let Some((needed, field)) = feature_of(new) else { return Ok(()) };
+    let was_needed = current.and_then(feature_of).is_some_and(|(before, _)| before.since() >= needed.since());
+    if was_needed || shell.backend.features().await?.has(needed) {
         return Ok(());
     }
-    let problem = Problem::forbidden(feature, "it needs all nodes upgraded; skein peers shows their versions");
+    let problem = Problem::forbidden(field, "it needs all nodes upgraded; skein peers shows their versions");
     Err(Status::invalid(target.resource.group, target.resource.kind_name, target.name(), &[problem]))
 }
 
@@ -26,19 +26,20 @@ pub(super) async fn check(shell: &Shell, target: &Target, current: Option<&Value
 /// # Errors
 /// When the daemon stops.
 pub(super) async fn warning(shell: &Shell, target: &Target) -> Result<Option<String>, Status> {
-    let is_early = *target.resource == REPLICATION_CONTROLLERS && shell.backend.release().await? < THIRD_RELEASE;
+    let is_early = *target.resource == REPLICATION_CONTROLLERS
+        && !shell.backend.features().await?.has(Feature::ReplicationControllers);
     Ok(is_early.then(|| {
         "skein stores this ReplicationController and runs nothing; create it again once all nodes are upgraded"
             .to_owned()
     }))
 }
 
-/// The newest feature that an object uses, after its release.
-fn feature_of(object: &Value) -> Option<(u32, &'static str)> {
+/// The newest feature that an object uses, and the field that uses it.
+fn feature_of(object: &Value) -> Option<(Feature, &'static str)> {
     let places = ["", "/spec/template", "/spec/jobTemplate/spec/template"];
     let pods = || places.into_iter().filter_map(|place| object.pointer(place));
-    let fourth = pods().find_map(|pod| fourth_feature(&pod["spec"])).map(|feature| (FOURTH_RELEASE, feature));
-    fourth.or_else(|| pods().find_map(third_feature).map(|feature| (THIRD_RELEASE, feature)))
+    let csi = pods().find_map(|pod| csi_volume(&pod["spec"])).map(|field| (Feature::CsiVolumes, field));
+    csi.or_else(|| pods().find_map(engine_option).map(|field| (Feature::EngineOptions, field)))
 }
 
 #[cfg(test)]
@@ -52,11 +53,11 @@ mod tests {
         let pod = json!({"metadata": {"annotations": {"skein.dev/start-after": "db=started"}}});
         let workload = json!({"spec": {"template": pod}});
         for object in [&pod, &workload, &json!({"spec": {"jobTemplate": workload}})] {
-            assert_eq!(feature_of(object), Some((THIRD_RELEASE, "skein.dev/start-after")));
+            assert_eq!(feature_of(object), Some((Feature::EngineOptions, "skein.dev/start-after")));
         }
         let with_share =
             json!({"spec": {"template": {"metadata": pod["metadata"], "spec": {"volumes": [{"csi": {}}]}}}});
-        assert_eq!(feature_of(&with_share), Some((FOURTH_RELEASE, "csi volumes")));
+        assert_eq!(feature_of(&with_share), Some((Feature::CsiVolumes, "csi volumes")));
         assert_eq!(feature_of(&json!({"spec": {"template": {"spec": {"containers": [{"name": "a"}]}}}})), None);
     }
 }

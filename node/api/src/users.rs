@@ -10,7 +10,7 @@ use skein_kube::authorize::account_of;
 use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, NAMESPACES, ROLE_BINDINGS};
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_pki::token::{Claims, MAX_TTL_S};
 use skein_pki::{Credential, client, kubeconfig};
 use skein_users::binding_name;
@@ -148,7 +148,7 @@ pub(super) async fn list(shell: &Shell, call: &Call) -> Result<Answer, Status> {
     });
     if known.policy.allows(user, &access::path_action(&call.method, call.path())).is_none() {
         list = List { items: list.user(&user.name).cloned().into_iter().collect(), warnings: Vec::new() };
-    } else if backend.release().await? < FOURTH_RELEASE {
+    } else if !backend.features().await?.has(Feature::Tenancy) {
         let warning =
             "machines before version 0.4 list no credentials and keep no users apart; skein status names them";
         list.warnings.push(warning.to_owned());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
 use serde_json::Value;
+use skein_model::release::Features;
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{self, Routing};
 use skein_netplan::public::{HomeNetworks, is_public_name};
@@ -48,8 +49,8 @@ pub struct Desired {
     pub secrets: BTreeMap<NameIn, Arc<Value>>,
     /// How certificates are ordered.
     pub acme: Settings,
-    /// The release that all nodes have.
-    pub release: u32,
+    /// The features that all nodes have.
+    pub features: Features,
     /// The ports that others have on this node, each with the reason.
     pub taken_ports: BTreeMap<u16, String>,
     /// Whether the internet gets only what is meant for it.

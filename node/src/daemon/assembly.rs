@@ -13,7 +13,7 @@ use skein_core::node::{Input, Node, NodeConfig};
 use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{ClusterId, MergeCache};
 use skein_gossip::{Keypair, NodeId};
-use skein_model::release::{SUPPORTED_RELEASE, THIRD_RELEASE};
+use skein_model::release::{Feature, Features, SUPPORTED_RELEASE};
 use skein_model::sites::{ROAMS_LABEL, SITE_LABEL};
 use skein_net::{NetEvent, NetHandle};
 use skein_pki::ServerIdentity;
@@ -208,7 +208,7 @@ fn load_node(
 ) -> Result<(Node, Arc<Metrics>), DaemonError> {
     let (mut node, damaged) =
         database.with_large_values(|values| Node::start_with(config, clock.now(), rows, values))??;
-    if file.joined_with < THIRD_RELEASE {
+    if !Features::of(file.joined_with).has(Feature::PublicGuard) {
         node.set_joined_earlier();
     }
     let metrics = Arc::new(Metrics::default());

@@ -25,7 +25,7 @@ use skein_gossip::{NodeId, Now};
 use skein_model::consistency::AccountConsistency;
 use skein_model::custom::Stored;
 use skein_model::devices::Listed;
-use skein_model::release::SECOND_RELEASE;
+use skein_model::release::{Feature, Features};
 use skein_model::state_limit::StateFull;
 use skein_model::{conflicts, request as core};
 use skein_net::NetHandle;
@@ -346,7 +346,7 @@ impl Backend for Daemon {
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {
         self.ask(|node, _| {
             // A founder agrees on the release with itself in a moment.
-            let is_recent = node.release() >= SECOND_RELEASE || node.store().members().active().len() == 1;
+            let is_recent = node.features().has(Feature::PodNetwork) || node.store().members().active().len() == 1;
             is_recent && node.lacks_network().is_empty()
         })
         .boxed()
@@ -383,8 +383,8 @@ impl Backend for Daemon {
         self.update_metrics(metrics).boxed()
     }
 
-    fn release(&self) -> BoxFuture<'_, Result<u32, Stopped>> {
-        self.ask(|node, _| node.release()).boxed()
+    fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>> {
+        self.ask(|node, _| node.features()).boxed()
     }
 
     fn has_state(&self) -> BoxFuture<'_, bool> {

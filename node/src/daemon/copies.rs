@@ -12,7 +12,7 @@ use skein_core::node::{Input, Node};
 use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_gossip::{Keypair, NodeId};
 use skein_model::copies::{Inventory, Observed, Order, Report, SNAPSHOT_KIND, Service};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 use skein_netplan::chooser::is_private;
 use skein_volumes::{Content, Host, Observation, Peer};
@@ -104,10 +104,10 @@ impl Copies {
         loop {
             let wanted = changes.borrow_and_update().clone();
             if (!wanted.is_empty() || !self.host.has_sums()) && peers_due <= Instant::now() {
-                let Ok((peers, release)) = self.core.query(|node, _| (peers(node), node.release())).await else {
+                let Ok((peers, features)) = self.core.query(|node, _| (peers(node), node.features())).await else {
                     return;
                 };
-                if release >= FOURTH_RELEASE {
+                if features.has(Feature::Checksums) {
                     self.host.enable_sums();
                 }
                 (self.peers, peers_due) = (peers, Instant::now() + PEERS_INTERVAL);

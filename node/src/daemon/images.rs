@@ -24,7 +24,7 @@ use skein_images::{
 use skein_kube::resource::{CONFIG_MAPS, NAMESPACES};
 use skein_model::cause::PULL_PROGRESS;
 use skein_model::objects::{DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND};
-use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
+use skein_model::release::Feature;
 use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::reference::image_group;
@@ -104,7 +104,7 @@ struct Unparsed {
 
 impl Unparsed {
     fn of(node: &Node) -> Option<Self> {
-        if node.release() < THIRD_RELEASE || !node.has_state() {
+        if !node.features().has(Feature::SharedImages) || !node.has_state() {
             return None;
         }
         let member = |id: &NodeId| {
@@ -121,7 +121,7 @@ impl Unparsed {
             architecture: of_engine.or_else(|| status.labels.get("kubernetes.io/arch"))?.clone(),
             members: node.store().members().active().iter().map(member).collect(),
             tags: tags(node),
-            has_own_images: node.release() >= FOURTH_RELEASE,
+            has_own_images: node.features().has(Feature::NamespaceImages),
             settings: data(node, NAMESPACE, SETTINGS),
         })
     }
@@ -186,7 +186,7 @@ fn asked_programs(node: &Node, slot: &str) -> Option<Vec<String>> {
 /// See [`Cluster::predates_sharing`].
 fn predates_sharing(node: &Node, slot: &str) -> bool {
     let object = image_group(slot).parse::<ObjectKey>().ok().and_then(|key| node.store().object(&key));
-    object.is_some_and(|object| object.born().millis() < node.third_release_ms())
+    object.is_some_and(|object| node.predates(Feature::SharedImages, object.born().millis()))
 }
 
 /// See [`Cluster::replaced_ms`]. Such a slot was filled, emptied and filled again; one that only waited for room has two changes, and

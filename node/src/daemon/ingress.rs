@@ -223,7 +223,7 @@ fn read(node: &Node) -> Desired {
         routing,
         secrets,
         acme,
-        release: node.release(),
+        features: node.features(),
         taken_ports: kept.collect(),
         is_guarded,
         ..Desired::default()

@@ -9,7 +9,7 @@ use skein_kube::authorize::{User, account_of};
 use skein_kube::resource::{PODS, SERVICE_ACCOUNTS};
 use skein_kube::status::{Problem, Status};
 use skein_model::consistency::{self, ANNOTATION, AccountConsistency, Consistency, LOCAL, MAJORITY};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteError, WriteOp, WriteRequest};
 
 use super::credential::{Credential, RECHECK_INTERVAL};
@@ -112,6 +112,6 @@ pub(crate) async fn admit(shell: &Shell, target: &Target, object: &Value) -> Res
         let problem = Problem::invalid(format!("metadata.annotations[{ANNOTATION}]"), value, &why);
         return Err(Status::invalid("", SERVICE_ACCOUNTS.kind_name, target.name(), &[problem]));
     }
-    let is_early = shell.backend.release().await? < FOURTH_RELEASE;
+    let is_early = !shell.backend.features().await?.has(Feature::StrictAccounts);
     Ok(is_early.then(|| format!("the annotation {ANNOTATION} takes effect once all nodes are upgraded")))
 }

@@ -10,7 +10,7 @@ use skein_kube::resource::{
     self, API_SERVICES, MUTATING_WEBHOOK_CONFIGURATIONS, Resource, VALIDATING_WEBHOOK_CONFIGURATIONS,
 };
 use skein_kube::status::Status;
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_values::extension::ACTIVE_ANNOTATION;
 use skein_values::json::elements;
 
@@ -134,7 +134,7 @@ pub(crate) async fn admit(
     if *target.resource == API_SERVICES && new["spec"]["service"].is_object() && is_built_in(group) {
         warnings.push(format!("skein serves the group {group} itself; nothing is asked of that server"));
     }
-    let is_early = shell.backend.release().await? < THIRD_RELEASE;
+    let is_early = !shell.backend.features().await?.has(Feature::Admission);
     let upgrade = "all nodes are upgraded; skein peers shows their versions";
     match (matches!(target.resource.stored_kind, POLICY_KIND | BINDING_KIND), is_early) {
         (true, true) => return Err(Status::unavailable(format!("a {kind} can be written once {upgrade}"), 0)),

@@ -14,7 +14,7 @@ use skein_kube::structure::FieldValidation;
 use skein_kube::{defaults, zeros};
 use skein_model::objects::admitted::{self, ANNOTATION, MAX_BYTES, Record};
 use skein_model::objects::template::template_hash;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 
 use super::{Attributes, Convert, Operation, Version, configured, is_own, pods, warn};
 use crate::backend::ApiRef;
@@ -153,7 +153,7 @@ impl<'a> Creation<'a> {
             return Err(Status::new(403, "Forbidden", "a webhook has changed a label by which they are selected"));
         }
         let record = Record::new(written, &template);
-        if self.shell.backend.release().await? < FOURTH_RELEASE {
+        if !self.shell.backend.features().await?.has(Feature::AdmittedTemplates) {
             let why =
                 "what admission changes in its pods takes effect at its first rollout after all nodes are upgraded";
             warn((!record.changes_nothing()).then(|| why.to_owned()).into_iter().collect());

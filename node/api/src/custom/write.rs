@@ -18,7 +18,7 @@ use skein_kube::authorize::Action;
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
 use skein_model::custom::{self as stored, StoreError, Stored};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::{WriteError, WriteOp, WriteReply};
 use tokio::time::timeout;
 
@@ -302,7 +302,7 @@ impl Request<'_> {
 
     /// Earlier releases neither decide such writes nor know such owners.
     async fn check_release(&self) -> Result<(), Status> {
-        if !self.served().is_definitions() || self.shell.backend.release().await? >= THIRD_RELEASE {
+        if !self.served().is_definitions() || self.shell.backend.features().await?.has(Feature::CustomKinds) {
             return Ok(());
         }
         let behind = self.shell.backend.outdated_members().await?;

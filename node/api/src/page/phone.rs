@@ -8,7 +8,7 @@ use axum::http::{Method, Request, StatusCode};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skein_kube::status::Status;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_pki::token::Claims;
 use skein_users::credentials::Kind;
 use skein_users::revocations::PHONE_PREFIX;
@@ -65,7 +65,12 @@ pub(super) async fn offer(shell: &Arc<Shell>, call: &Call) -> Result<Value, Stat
     };
     edit(shell, add).await?;
     // An earlier release knows only the revocations of users.
-    let name = (shell.backend.release().await? >= FOURTH_RELEASE).then(|| format!("{PHONE_PREFIX}{}", phone::id(&key)));
+    let name = shell
+        .backend
+        .features()
+        .await?
+        .has(Feature::PhoneSignOut)
+        .then(|| format!("{PHONE_PREFIX}{}", phone::id(&key)));
     Ok(json!({"code": code, "ttlSeconds": end_s.saturating_sub(now_s), "phone": name}))
 }
 
@@ -79,7 +84,7 @@ pub(super) async fn sign_out(shell: &Arc<Shell>, call: &Call) -> Result<Value, S
     let found = id.and_then(|id| Some((id, records.user_of_phone(id)?)));
     let absent = || Status::new(404, "NotFound", "there is no such phone that you may sign out; see skein user ls");
     let (id, user) = found.filter(|(_, user)| may_all || *user == caller.name).ok_or_else(absent)?;
-    if shell.backend.release().await? < FOURTH_RELEASE {
+    if !shell.backend.features().await?.has(Feature::PhoneSignOut) {
         let why = format!("machines before version 0.4 would still let it in; on a node, run: skein revoke {user}");
         return Err(Status::new(409, "Conflict", why));
     }

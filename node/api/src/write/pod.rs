@@ -8,7 +8,7 @@ use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar, WriteId};
 use skein_kube::admission::{Prepared, storable};
 use skein_kube::resource::PODS;
 use skein_kube::status::{Problem, Status};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 use skein_model::slot::SLOT_KIND;
 use skein_model::slot::own::{self, LISTS, MAPS};
@@ -60,7 +60,7 @@ pub(super) async fn update(
     }
     let mut changed = with_metadata(current, &after);
     let mut edits = own::changes(&before, &after);
-    let is_early = shell.backend.release().await? < FOURTH_RELEASE;
+    let is_early = !shell.backend.features().await?.has(Feature::PodMetadata);
     if is_early {
         edits = as_earlier_releases_store(target, current, edits)?;
     }

@@ -91,10 +91,10 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     if let Some(feature) = needs.newer_feature.filter(|_| node.is_first_release) {
         return Some(Refusal::Outdated(feature));
     }
-    if let Some(feature) = needs.third_feature.filter(|_| node.is_before_third) {
+    if let Some(feature) = needs.engine_option.filter(|_| node.is_before_third) {
         return Some(Refusal::Outdated(feature));
     }
-    if let Some(feature) = needs.fourth_feature.filter(|_| node.is_before_fourth) {
+    if let Some(feature) = needs.csi_volume.filter(|_| node.is_before_fourth) {
         return Some(Refusal::Outdated(feature));
     }
     if needs.needs_containers && node.capacity.runs_processes() {

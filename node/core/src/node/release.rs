@@ -12,7 +12,7 @@
 
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar, Store};
 use skein_gossip::{NodeId, Now};
-use skein_model::release::{FOURTH_RELEASE, SECOND_RELEASE};
+use skein_model::release::{FOURTH_RELEASE, Feature, Features, SECOND_RELEASE};
 use skein_model::state_limit::{StateSize, default_limit};
 use skein_model::status::{Event, NodeStatus};
 
@@ -38,6 +38,18 @@ impl Node {
     #[must_use]
     pub fn release(&self) -> u32 {
         agreed(&self.store)
+    }
+
+    /// The features of the agreed release.
+    #[must_use]
+    pub fn features(&self) -> Features {
+        Features::of(self.release())
+    }
+
+    /// Whether the cluster lacked a feature at a time in Unix milliseconds, or still does.
+    #[must_use]
+    pub fn predates(&self, feature: Feature, ms: u64) -> bool {
+        agreed_since_ms(&self.store, feature.since()).is_none_or(|since_ms| ms < since_ms)
     }
 
     /// The state's size and its limit here. `None`: it has no limit yet.

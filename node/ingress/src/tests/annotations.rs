@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::sync::Mutex;
 
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Features;
 
 use super::*;
 use crate::{acme, home};
@@ -229,7 +229,7 @@ async fn all_nodes_serve_one_certificate_for_a_private_host_once_all_are_upgrade
     let (cluster, mut desired) = (Stored::default(), desired(&[backend().await]));
     home::certify(&cluster, &desired, ready(Ok(())), 0).await.unwrap();
     assert!(cluster.0.lock().unwrap().is_none());
-    desired.release = THIRD_RELEASE;
+    desired.features = Features::SUPPORTED;
     let lost = home::certify(&cluster, &desired, ready(Err("another node has the Lease".to_owned())), 0).await;
     assert!(lost.is_err() && cluster.0.lock().unwrap().is_none());
     for _ in 0..2 {

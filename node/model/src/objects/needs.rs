@@ -88,9 +88,9 @@ pub struct PodNeeds {
     /// The name of a feature it uses that first-release nodes lack.
     pub newer_feature: Option<&'static str>,
     /// The same for the second release. Only [`PodNeeds::of_pod`] fills this in.
-    pub third_feature: Option<&'static str>,
+    pub engine_option: Option<&'static str>,
     /// The same for the third release.
-    pub fourth_feature: Option<&'static str>,
+    pub csi_volume: Option<&'static str>,
     /// How the shares among its own volumes are reached.
     pub shares: BTreeSet<Protocol>,
 }
@@ -102,7 +102,7 @@ impl PodNeeds {
         let mut needs = PodNeeds { inter_pod: InterPod::of(pod, namespace).into(), ..PodNeeds::of(&pod["spec"]) };
         // A deleted pod that only waits for finalizers will never run.
         needs.never_preempts |= pod["metadata"]["deletionTimestamp"].is_string();
-        needs.third_feature = third_feature(pod);
+        needs.engine_option = engine_option(pod);
         needs.needs_containers = pod["metadata"]["annotations"][LEVEL_ANNOTATION].is_string();
         needs
     }
@@ -149,7 +149,7 @@ impl PodNeeds {
             limits: pod_total(containers, init, limits),
             traits: PodTraits::of(spec),
             newer_feature: newer_feature(spec),
-            fourth_feature: fourth_feature(spec),
+            csi_volume: csi_volume(spec),
             shares: elements(&spec["volumes"]).filter_map(|volume| Some(Share::of(volume)?.ok()?.protocol)).collect(),
             ..PodNeeds::default()
         };
@@ -183,7 +183,7 @@ fn newer_feature(spec: &Value) -> Option<&'static str> {
 
 /// What a pod, a template or a Service uses that nodes before the third release would ignore.
 #[must_use]
-pub fn third_feature(object: &Value) -> Option<&'static str> {
+pub fn engine_option(object: &Value) -> Option<&'static str> {
     let (annotations, spec) = (&object["metadata"]["annotations"], &object["spec"]);
     let own = [
         engine::ANNOTATION,
@@ -203,7 +203,7 @@ pub fn third_feature(object: &Value) -> Option<&'static str> {
 
 /// What a pod's spec uses that nodes before the fourth release would run wrongly: they would mount an empty directory.
 #[must_use]
-pub fn fourth_feature(spec: &Value) -> Option<&'static str> {
+pub fn csi_volume(spec: &Value) -> Option<&'static str> {
     elements(&spec["volumes"]).any(|volume| volume["csi"].is_object()).then_some("csi volumes")
 }
 

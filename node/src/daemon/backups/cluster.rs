@@ -31,7 +31,7 @@ use skein_model::custom::{DEFINITION_KIND, STATUS_VERSION};
 use skein_model::objects::home::Home;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::Flag;
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::rendered::LazyValue;
 use skein_model::runtime::reference::familiar;
 use skein_netplan::objects::range_of;
@@ -118,7 +118,7 @@ fn stays_in_use(node: &Node, namespace: &str, claim: &str) -> bool {
 fn capture(node: &Node) -> (State, Vec<Stored>) {
     let (store, mut all) = (node.store(), Vec::new());
     let mut state = State { pod_range: range_of(store).map(|range| range.whole().to_string()), ..State::default() };
-    state.shares_images = node.release() >= THIRD_RELEASE && node.has_state();
+    state.shares_images = node.features().has(Feature::SharedImages) && node.has_state();
     for resource in SERVED.iter().copied().filter(|of| resource::of_kind(&of.kind()) == Some(*of) && **of != EVENTS) {
         for (api_ref, shown) in node.projection().list(&resource.kind(), None) {
             // What is keyed under a workload or a claim is derived from that.

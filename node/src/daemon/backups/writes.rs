@@ -11,7 +11,7 @@ use skein_images::{Author, Earlier};
 use skein_kube::admission::storable;
 use skein_kube::resource::{JOBS, NAMESPACES, Resource};
 use skein_model::objects::job::JobEnd;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp, WriteRequest};
 
 use super::Backups;
@@ -59,9 +59,10 @@ impl Backups {
     ) -> std::result::Result<Value, Refusal> {
         let refusal = |error: Error| Refusal { code: 500, message: error.to_string() };
         let note = record(ran).map_err(refusal)?.note(now_ms());
-        let release = self.daemon.ask(|node, _| node.release()).await.map_err(|error| refusal(Error::other(error)))?;
+        let features =
+            self.daemon.ask(|node, _| node.features()).await.map_err(|error| refusal(Error::other(error)))?;
         let mut notes = Vec::new();
-        if release >= FOURTH_RELEASE {
+        if features.has(Feature::EarlierImages) {
             notes.extend(note.map(|note| Edit::set(Earlier::NOTE, Scalar::str(&note))));
         }
         with_notes(notes, self.request(method, path, body)).await

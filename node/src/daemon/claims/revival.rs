@@ -19,7 +19,7 @@ use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::Flag;
 use skein_model::objects::volume_claim::revival::{Choice, Entries, Form, Former, Obstacle, Rebinding, Revived};
 use skein_model::objects::volume_claim::trash::{Entry, Stage};
-use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
+use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp, WriteRequest};
 use skein_values::volumes::VolumeUse;
 use tokio::time::Instant;
@@ -61,7 +61,7 @@ impl Members {
             alive,
             away,
             is_quorate: node.leadership().quorate,
-            is_upgraded: node.release() >= THIRD_RELEASE,
+            is_upgraded: node.features().has(Feature::Trash),
         }
     }
 
@@ -196,8 +196,10 @@ impl Daemon {
                 }
                 Found::Trash(choice, awaited) if awaited.is_empty() => {
                     let mut edits = form.map_or_else(|| former.edits(&choice.source), |it| it.edits(&choice.source));
-                    let release = self.ask(|node, _| node.release()).await.map_err(stopped)?;
-                    if release >= FOURTH_RELEASE && form.map_or(former.copies.is_none(), |form| form == Form::Folder) {
+                    let features = self.ask(|node, _| node.features()).await.map_err(stopped)?;
+                    if features.has(Feature::ReturnedFolders)
+                        && form.map_or(former.copies.is_none(), |form| form == Form::Folder)
+                    {
                         edits.push(Flag::Returned.set(true));
                     }
                     return Ok(edits);

@@ -17,7 +17,7 @@ use skein_core::node::Node;
 use skein_crdt_state::{Edit, ObjectKey, Operation};
 use skein_folders::{Disk, copy_tree, size, sync};
 use skein_model::objects::volume_claim::snapshots::{Decision, Snapshot, Start};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp, WriteRequest};
 use skein_model::runtime::ContainerSpec;
 use skein_runtime::StartGate;
@@ -236,7 +236,7 @@ impl Daemon {
 
     /// Notes what the containers run that were started before the cluster had snapshots, so that their next update gets one.
     pub(super) async fn note_earlier_starts(&self) {
-        let is_ready = |node: &mut Node, _| node.has_state() && node.release() >= FOURTH_RELEASE;
+        let is_ready = |node: &mut Node, _| node.has_state() && node.features().has(Feature::Snapshots);
         loop {
             tokio::time::sleep(RELEASE_INTERVAL).await;
             if !matches!(self.ask(is_ready).await, Ok(false)) {

@@ -16,7 +16,7 @@ use skein_gossip::NodeId;
 use skein_model::objects::home::Home;
 use skein_model::objects::volume_claim::revival::{Form, Former, Revived};
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, snapshots};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::Durability;
 use skein_values::volumes::VolumeUse;
 
@@ -166,7 +166,8 @@ impl Daemon {
     pub(in crate::daemon) async fn note_backup(&self, uids: BTreeSet<String>, time_ms: u64) {
         let saved = self.ask(move |node, _| {
             let (store, kind) = (node.store(), Kind::new(VOLUME_CLAIM_KIND));
-            let claims = store.live(&kind).map(|claim| claim.key()).filter(|_| node.release() >= FOURTH_RELEASE);
+            let claims =
+                store.live(&kind).map(|claim| claim.key()).filter(|_| node.features().has(Feature::BackupTimes));
             Vec::from_iter(claims.filter(|key| uids.contains(&key.uid(&store.cluster()).to_string())).cloned())
         });
         for claim in saved.await.into_iter().flatten() {

@@ -21,7 +21,7 @@ use skein_kube::status::Status;
 use skein_model::objects::volume_claim::named_by;
 use skein_model::objects::volume_claim::revival::Awaited;
 use skein_model::objects::volume_claim::trash::{DISPLACED_ANNOTATION, KEEP_MS};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp, WriteRequest};
 use tokio::time::{Instant, sleep};
 
@@ -45,7 +45,7 @@ struct User {
 
 impl Undo {
     pub(super) async fn is_upgraded(&self) -> Result<bool, Status> {
-        Ok(self.shell.backend.release().await? >= FOURTH_RELEASE)
+        Ok(self.shell.backend.features().await?.has(Feature::DataSwap))
     }
 
     /// A node of version 0.3 honours neither rule 1 nor rule 2. So until then an undo deletes no claim in its way, and only waits for

@@ -9,7 +9,7 @@ use skein_gossip::NodeId;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::revival::{Entries, Former};
 use skein_model::objects::volume_claim::{VOLUME_KIND, volume_name};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 
 use super::{Members, error, stopped};
 use crate::daemon::backend::Daemon;
@@ -48,8 +48,8 @@ fn largest(entries: &Entries) -> Option<u64> {
 impl Daemon {
     pub(in crate::daemon::claims) async fn outlook_of(&self, claim: Former) -> Result<Outlook, DataError> {
         let known = claim.clone();
-        let looked = self.ask(move |node, _| (place_of(node, &known), Members::of(node), node.release()));
-        let (place, members, release) = looked.await.map_err(stopped)?;
+        let looked = self.ask(move |node, _| (place_of(node, &known), Members::of(node), node.features()));
+        let (place, members, features) = looked.await.map_err(stopped)?;
         let nodes: Vec<NodeId> = match place {
             Place::Volume(name) => return Ok(Outlook::Retained(name)),
             Place::Nodes(nodes) if nodes.is_empty() => return Ok(Outlook::NoData),
@@ -72,7 +72,7 @@ impl Daemon {
         if let Some((node, _)) = silent.first() {
             return Err(unreachable(node));
         }
-        if release < FOURTH_RELEASE {
+        if !features.has(Feature::DataSwap) {
             return Ok(Outlook::Trash(None));
         }
         let (entries, failures) = self.ask_trashes(nodes.clone(), &Request::CheckDisplace(keys.clone())).await;

@@ -9,7 +9,7 @@ use skein_model::objects::owner::OwnerReference;
 use skein_model::objects::pod::PodSpec;
 use skein_model::objects::volume_claim::snapshots::{self, Decision, Snapshot, Start, Update};
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, mount_folder};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::runtime::ContainerSpec;
 use skein_model::slot::{SLOT_KIND, WORKLOAD_DEPTH};
 use skein_values::kind::JOB_KIND;
@@ -66,7 +66,7 @@ impl Container {
 
     /// Its claims, and what must happen to each first.
     pub(super) fn claims(&self, node: &Node) -> Vec<Claimed> {
-        if node.release() < FOURTH_RELEASE {
+        if !node.features().has(Feature::Snapshots) {
             return Vec::new();
         }
         let update = self.slot.parse().ok().and_then(|slot| update_of(node, &slot));
