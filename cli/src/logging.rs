@@ -16,12 +16,23 @@ const CONTAINED: [&str; 2] = ["automerge-", "hexane-"];
 const QUIET: &str = "libp2p=error,libp2p_mdns::behaviour::iface=off,yamux=error,multistream=error,hyper=error,h2=error,rustls=error,bollard=error,automerge=error,boringtun=off";
 
 /// Users name the daemon's parts as modules of `skein_node`. These are the parts that log under another name.
-const PARTS: [(&str, &str); 5] = [
+const PARTS: [(&str, &str); 16] = [
     ("skein_node::api", "skein_api"),
+    ("skein_node::api::history", "skein_undo"),
+    ("skein_node::api::page", "skein_page"),
+    ("skein_node::daemon", "skein_handle"),
+    ("skein_node::daemon", "skein_inspect"),
+    ("skein_node::daemon", "skein_members"),
+    ("skein_node::daemon::backups", "skein_backup_jobs"),
+    ("skein_node::daemon::claims", "skein_storage"),
+    ("skein_node::daemon::folders", "skein_storage::folders"),
+    ("skein_node::daemon::images", "skein_registry"),
+    ("skein_node::joining", "skein_members::joining"),
     ("skein_node::metrics", "skein_api::metrics"),
     ("skein_node::pki", "skein_pki"),
     ("skein_node::runtime", "skein_runtime"),
     ("skein_node::usage", "skein_runtime::meter"),
+    ("skein_streams", "skein_api::sessions"),
 ];
 
 /// Begins to log to stderr. `level` is a level, or directives such as `info,skein_node=debug`.
@@ -80,9 +91,9 @@ fn with_parts(directives: &str) -> String {
     let for_part = |directive: &str, (module, target): (&str, &str)| match directive.strip_prefix(module) {
         Some(rest) => Some(format!("{target}{rest},")),
         None => directive
-            .strip_prefix("skein_node=")
-            .filter(|_| !target.contains("::"))
-            .map(|level| format!("{target}={level},")),
+            .split_once('=')
+            .filter(|(parent, _)| module.starts_with(parent) && !target.contains("::"))
+            .map(|(_, level)| format!("{target}={level},")),
     };
     let mut broadest_first: Vec<&str> = directives.split(',').collect();
     broadest_first.sort_by_key(|directive| directive.find('='));
@@ -131,6 +142,14 @@ mod tests {
         assert_eq!(logged("skein_node::api=warn,skein_node=debug")?, [false, false, true]);
         assert_eq!(logged("skein_runtime=warn,skein_node=debug")?, [true, true, false]);
         Ok(())
+    }
+
+    #[test]
+    fn features_are_parts_of_the_daemon() {
+        for directive in ["skein_node=debug", "skein_node::daemon=debug", "skein_node::daemon::backups=debug"] {
+            assert!(with_parts(directive).contains("skein_backup_jobs=debug,"), "{directive}");
+        }
+        assert!(with_parts("skein_node::daemon::drill=debug").contains("skein_inspect::drill=debug,"));
     }
 
     #[test]

@@ -8,10 +8,11 @@ use futures::future::BoxFuture;
 use skein_api as api;
 use skein_core::node::{StartError, check_name};
 use skein_crdt_state::ClusterId;
-pub use skein_devices::Settings as DeviceSettings;
 use skein_gossip::{Keypair, injected};
+use skein_members::admission::{self, JoinError};
+use skein_members::keys::Access;
+use skein_members::token::{JoinToken, ParseTokenError};
 use skein_net::{NetConfig, NetError, NetEvent, NetHandle};
-pub use skein_netplan::subnet::ClusterRange as PodRange;
 use skein_pki::PkiError;
 use skein_pki::seal::{Opener, Seal, SealError};
 use skein_runtime::{RuntimeError, RuntimeKind};
@@ -20,67 +21,38 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::disk::{self, DiskError};
+use assembly::{Startup, assemble};
+use enter::{NodeStorage, enter};
+use identity::{ClusterFile, IdentityError};
 
-mod account_tokens;
-pub mod addresses;
-mod admission;
+pub use skein_devices::Settings as DeviceSettings;
+pub use skein_netplan::subnet::ClusterRange as PodRange;
+
 mod assembly;
 mod autoscaling;
 mod backend;
 mod background;
-pub mod backups;
-mod calling;
-mod capacity;
-mod checkup;
-mod claims;
-mod clock;
 mod copies;
 mod core_task;
-mod departure;
 mod devices;
-mod drill;
 mod enter;
 mod events;
+mod features;
 mod fitness;
-mod folders;
-mod graphs;
 mod group_commit;
 pub mod identity;
-mod images;
 mod ingress;
-mod introduction;
-mod keys;
 mod lan_names;
 mod machine;
 pub mod network;
-mod notify;
 mod open_files;
 mod outbound;
-mod own_requests;
-mod peer_calls;
-mod peer_clocks;
 mod public;
-mod shares;
 mod stopping;
-mod sync;
-#[cfg(test)]
-mod tests;
-pub mod token;
-mod tokens;
 mod uninstall;
-mod why;
 
-pub use admission::JoinError;
-pub(crate) use admission::become_client;
-use assembly::{Startup, assemble};
-use core_task::Access;
-use enter::{NodeStorage, enter};
-use identity::{ClusterFile, IdentityError};
-use token::{JoinToken, ParseTokenError};
+pub use features::routes;
 pub use uninstall::clean_up;
-
-/// Maximum addresses that are remembered of one peer.
-pub(crate) const MAX_ADDRESSES: usize = 16;
 
 /// The options of `skein up` and `skein join`.
 #[derive(Debug, Clone)]

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use skein_crdt_state::members::Role;
 use skein_crdt_state::{Body, ClusterId, Envelope, Hlc, Kind, NameKey, Sequence};
 use skein_gossip::{Keypair, NodeId};
+use skein_members::token::JoinToken;
 use skein_net::{Lane, Net, NetConfig, NetEvent, NetHandle};
-use skein_node::daemon::token::JoinToken;
 use tokio::sync::mpsc;
 
 use crate::failure::{Failure, Outcome, ensure};
@@ -279,7 +279,7 @@ pub fn half_open(from: &Netns, to: SocketAddr, count: usize, within: Duration) -
 
 #[cfg(test)]
 mod tests {
-    use skein_node::joining::fuzz::Inviter;
+    use skein_members::joining::fuzz::Inviter;
 
     use super::*;
 

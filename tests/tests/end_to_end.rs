@@ -17,6 +17,7 @@ mod compose;
 mod copies;
 mod cuts;
 mod demo;
+mod dependencies;
 mod devices;
 mod disk_full;
 mod drill;

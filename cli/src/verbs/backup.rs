@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use skein_api::shell::now_ms;
 use skein_backup::{Location, Options, Repository, Schedule, SecretKey, Summary, size};
-use skein_node::daemon::backups::{Progress, Request};
+use skein_backup_jobs::{Progress, Request};
 
 use super::passphrase;
 use crate::args::backup::{BackupFlags, BackupVerb, SourceFlags};

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_api::backend::{PeerInfo, Removal, Rotated, TokenInfo};
+use skein_members::requests::{Removal, Rotated, TokenInfo};
+use skein_wire::PeerInfo;
 
 use crate::args::{KubeconfigFlags, RemoveFlags, TokenVerb};
 use crate::client::{Client, read};

@@ -3,11 +3,11 @@
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
-use skein_api::backend::PeerInfo;
 use skein_doctor::{Finding, Level, Settings};
 use skein_node::daemon::identity::ClusterFile;
 use skein_node::daemon::is_running;
 use skein_runtime::RuntimeKind;
+use skein_wire::PeerInfo;
 
 use crate::args::DaemonFlags;
 use crate::client::{Client, ClientError};

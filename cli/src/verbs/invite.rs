@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_api::invitation::{EndReason, InvitationStatus};
+use skein_members::invitation::{EndReason, InvitationStatus};
 use skein_values::time::human_duration;
 
 use crate::args::{InviteFlags, Role};

@@ -5,11 +5,11 @@ use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use skein_api::backend::TokenRole;
 use skein_gossip::Keypair;
-use skein_node::daemon::token::JoinToken;
+use skein_members::joining::{Code, joiner};
+use skein_members::requests::TokenRole;
+use skein_members::token::JoinToken;
 use skein_node::daemon::{belongs_to_a_cluster, identity, is_running};
-use skein_node::joining::{Code, joiner};
 use skein_pki::seal::Opener;
 
 use crate::args::JoinFlags;
@@ -116,7 +116,7 @@ impl Ticket {
             return Err(Failure::usage("there is no code and no token").next(next));
         }
         if text.starts_with(TOKEN) {
-            let token = text.parse().map_err(|error: skein_node::daemon::token::ParseTokenError| failure(&error))?;
+            let token = text.parse().map_err(|error: skein_members::token::ParseTokenError| failure(&error))?;
             return Ok(Ticket::Token(token));
         }
         let code = text.parse::<Code>().map_err(|error| Failure::usage(error.to_string()).next(next))?;

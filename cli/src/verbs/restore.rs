@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use skein_backup::Restore;
-use skein_node::daemon::backups::{Request, RestoreRequest};
+use skein_backup_jobs::{Request, RestoreRequest};
 use skein_node::daemon::{belongs_to_a_cluster, is_running};
 
 use super::backup::{ask, contents, failed, unlock};

@@ -19,6 +19,7 @@ pub mod known;
 pub mod pod_account;
 pub(crate) mod strict;
 pub mod tokens;
+pub mod visible;
 
 /// The effective user of a request, and the impersonator if there is one.
 #[derive(Debug, Clone, PartialEq, Eq)]

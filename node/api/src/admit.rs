@@ -1,24 +1,23 @@
 //! Asks webhooks and policies about a request. The rules are in `skein-admission`; `built_in` applies them to built-in kinds.
 //!
 //! Replicated changes and what controllers write do not come by here, so `templates` asks about a workload's pods beforehand.
-//! The daemon's own requests do, and pass: a restore
-//! must not need the webhooks that it is about to bring back.
+//! The daemon's own writes do, and pass if they are exempt.
 
 pub(crate) mod built_in;
 pub(crate) mod configured;
 pub(crate) mod pods;
-pub(crate) mod stored;
+pub(crate) mod steps;
+pub mod stored;
 pub(crate) mod templates;
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use serde_json::{Map, Value};
-pub use skein_admission::{Attributes, Operation, Version};
 use skein_admission::{Binding, CallError, Policy, Request, Verdict};
 use skein_crdt_state::Kind;
+use skein_kube::query::Query;
 use skein_kube::resource::{self, NAMESPACES};
 use skein_kube::status::Status;
 use skein_model::custom::DEFINITION_KIND;
@@ -27,19 +26,13 @@ use self::configured::Hook;
 use super::answer::{Answer, add_warnings, failure};
 use super::backend::{ApiRef, Rendered};
 use super::dial::text;
-use super::shell::{Call, Origin, Shell};
+use super::shell::{Call, Shell};
 use super::write::random_bytes;
-use skein_kube::query::Query;
 
-/// The header of the daemon's own requests. It counts only on the socket, whose user may remove any webhook anyway.
-pub const OWN_REQUEST_HEADER: &str = "skein-own-request";
+pub use skein_admission::{Attributes, Operation, Version};
+
 /// The most warnings that are kept for one request.
 const WARNINGS_LIMIT: usize = 64;
-
-tokio::task_local! {
-    /// The warnings of the request that this task serves. They go with a refusal too, which has no room for them.
-    static WARNINGS: Arc<Mutex<Vec<String>>>;
-}
 
 /// Converts objects between the equivalent versions of one resource.
 pub trait Convert: Sync {
@@ -47,39 +40,30 @@ pub trait Convert: Sync {
     fn convert<'a>(&'a self, object: &'a Value, to: &'a Version) -> BoxFuture<'a, Result<Value, Status>>;
 }
 
-/// Serves a request, and adds the warnings of webhooks and policies to whatever comes of it.
-pub(crate) fn with_warnings(
-    work: impl Future<Output = Result<Answer, Status>>,
-) -> impl Future<Output = Result<Answer, Status>> {
-    let all = Arc::new(Mutex::new(Vec::new()));
-    WARNINGS.scope(all.clone(), work).map(move |result| {
-        let all = all.lock().unwrap_or_else(PoisonError::into_inner);
+/// What webhooks and policies have said of one request. It goes with a refusal too, which has no room for it. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl Warnings {
+    /// Each is kept once, since a write that loses a race is admitted again.
+    fn add(&self, warnings: Vec<String>) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for warning in warnings {
+            if all.len() < WARNINGS_LIMIT && !all.contains(&warning) {
+                all.push(warning);
+            }
+        }
+    }
+
+    /// Adds them to whatever has come of their request.
+    pub(crate) fn attach(&self, result: Result<Answer, Status>) -> Result<Answer, Status> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.is_empty() {
             return result;
         }
         let mut answer = result.unwrap_or_else(|status| failure(&status));
         add_warnings(answer.headers_mut(), all.iter());
         Ok(answer)
-    })
-}
-
-/// Each is kept once, since a write that loses a race is admitted again.
-fn warn(warnings: Vec<String>) {
-    // Outside a client's request there is nobody to tell.
-    let Ok(all) = WARNINGS.try_with(Arc::clone) else { return };
-    let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
-    for warning in warnings {
-        if all.len() < WARNINGS_LIMIT && !all.contains(&warning) {
-            all.push(warning);
-        }
-    }
-}
-
-pub(crate) fn is_own(call: &Call) -> bool {
-    match call.origin {
-        Origin::Socket => call.header(OWN_REQUEST_HEADER).is_some(),
-        Origin::Peer(_) => true,
-        Origin::Network(_) => false,
     }
 }
 
@@ -88,7 +72,7 @@ pub(crate) fn is_own(call: &Call) -> bool {
 /// # Errors
 /// When the daemon stops.
 pub async fn is_needed(shell: &Shell, call: &Call) -> Result<bool, Status> {
-    Ok(!is_own(call) && configured::now(shell).await?.admits())
+    Ok(!call.context.is_exempt && configured::now(shell).await?.admits())
 }
 
 /// [`Attributes::options`] of a create or an update.
@@ -114,10 +98,10 @@ pub fn mutate<'a>(
     Box::pin(async move {
         let configured = configured::now(shell).await?;
         let hooks = matching(&configured.mutating, attributes);
-        if hooks.is_empty() || is_own(call) {
+        if hooks.is_empty() || call.context.is_exempt {
             return Ok(false);
         }
-        let run = Run::of(shell, attributes, convert).await?;
+        let run = Run::of(shell, call, attributes, convert).await?;
         // How many changes there were, and how many of them each webhook has seen that wants to see later ones.
         let (mut changes, mut seen) = (0_usize, Vec::new());
         for hook in hooks {
@@ -154,10 +138,10 @@ pub fn validate<'a>(
         let configured = configured::now(shell).await?;
         let hooks = matching(&configured.validating, attributes);
         let has_policy = configured.policies.iter().any(|(policy, _)| policy.version(attributes).is_some());
-        if (hooks.is_empty() && !has_policy) || is_own(call) {
+        if (hooks.is_empty() && !has_policy) || call.context.is_exempt {
             return Ok(());
         }
-        let run = Run::of(shell, attributes, convert).await?;
+        let run = Run::of(shell, call, attributes, convert).await?;
         for (policy, bindings) in &configured.policies {
             run.judge(policy, bindings, object, old).await?;
         }
@@ -168,7 +152,7 @@ pub fn validate<'a>(
         let mut outcome = Ok(());
         for asked in join_all(calls).await {
             if let Some(verdict) = asked? {
-                warn(verdict.warnings);
+                call.warnings.add(verdict.warnings);
                 outcome = outcome.and(verdict.outcome.map(drop));
             }
         }
@@ -193,14 +177,20 @@ async fn namespace_of(shell: &Shell, attributes: &Attributes) -> Result<Arc<Valu
 /// What all webhooks and policies share of one request.
 struct Run<'a> {
     shell: &'a Shell,
+    call: &'a Call,
     attributes: &'a Attributes,
     convert: &'a dyn Convert,
     namespace: Arc<Value>,
 }
 
 impl<'a> Run<'a> {
-    async fn of(shell: &'a Shell, attributes: &'a Attributes, convert: &'a dyn Convert) -> Result<Self, Status> {
-        Ok(Run { shell, attributes, convert, namespace: namespace_of(shell, attributes).await? })
+    async fn of(
+        shell: &'a Shell,
+        call: &'a Call,
+        attributes: &'a Attributes,
+        convert: &'a dyn Convert,
+    ) -> Result<Self, Status> {
+        Ok(Run { shell, call, attributes, convert, namespace: namespace_of(shell, attributes).await? })
     }
 
     fn request<'r>(&'r self, version: &'r Version, object: &'r Value, old: &'r Value) -> Request<'r> {
@@ -223,7 +213,7 @@ impl<'a> Run<'a> {
             return Ok(None);
         }
         if let Some(why) = &hook.why_inactive {
-            warn(vec![why.clone()]);
+            self.call.warnings.add(vec![why.clone()]);
             return Ok(None);
         }
         let (object, old) = (self.in_version(object, version).await?, self.in_version(old, version).await?);
@@ -241,7 +231,7 @@ impl<'a> Run<'a> {
 
     /// Takes on what a mutating webhook has answered, and says whether the object has changed.
     async fn follow(&self, verdict: Verdict, object: &mut Value) -> Result<bool, Status> {
-        warn(verdict.warnings);
+        self.call.warnings.add(verdict.warnings);
         let Some(patched) = verdict.outcome? else { return Ok(false) };
         *object = self.in_version(&patched, &self.attributes.version).await?.into_owned();
         Ok(true)
@@ -262,7 +252,7 @@ impl<'a> Run<'a> {
                 let Attributes { user, resource, namespace, name, .. } = self.attributes;
                 tracing::warn!(user = %user.name, %resource, %namespace, object = %name, "{note}");
             }
-            warn(findings.warnings);
+            self.call.warnings.add(findings.warnings);
             if let Some(refusal) = findings.refusal {
                 return Err(refusal);
             }

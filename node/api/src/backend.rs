@@ -3,9 +3,7 @@
 //! How requests become these calls does not live here; the daemon implements [`Backend`] over its core, its network and
 //! its runtime.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -14,26 +12,22 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skein_crdt_state::{Edit, Kind, ObjectKey};
 use skein_gossip::NodeId;
-pub use skein_kube::apply::Authored;
-use skein_model::consistency::{AccountConsistency, Consistency};
+use skein_kube::status::Status;
+use skein_model::consistency::AccountConsistency;
 use skein_model::custom::Stored;
 use skein_model::release::Features;
-pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
-pub use skein_model::request::TokenRole;
 use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 use skein_model::state_limit::StateFull;
-pub use skein_netplan::address::Refusal;
 use skein_netplan::endpoints::NameIn;
-use skein_status::drill::Forecast;
-use skein_status::{Backups, Checkup, FailingTarget, MergedValue, SiteFacts};
-pub use skein_streams::{Duplex, PeerStream};
-pub use skein_wire::{LeaderInfo, PeerInfo};
 use tokio::sync::broadcast;
 
-use crate::invitation::InvitationStatus;
 use crate::metrics::Metrics;
-use crate::shell::Shell;
-use crate::usage::graphs;
+
+pub use crate::sessions::{Duplex, PeerStream};
+pub use skein_kube::apply::Authored;
+pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
+pub use skein_netplan::address::Refusal;
+
 pub use skein_runtime::meter::{ContainerUsage, NodeUsage, Used};
 
 /// The daemon is stopping and answers no more.
@@ -45,89 +39,6 @@ pub struct Stopped;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AdminError(pub String);
-
-/// A node that was removed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removal {
-    /// Its name.
-    pub name: String,
-    /// Whether it had been removed before.
-    pub again: bool,
-    /// Whether it knows the current keys: there was no rotation since its removal.
-    pub knows_keys: bool,
-    /// Warnings for the user, such as that only one disk holds the change so far.
-    pub warnings: Vec<String>,
-}
-
-/// A rotation of the cluster's keys that was made.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rotated {
-    /// The id of the new epoch.
-    pub epoch: String,
-    /// When earlier credentials expire, in milliseconds since the Unix epoch.
-    pub lapse_ms: u64,
-    /// Warnings for the user, such as that only one disk holds the change so far.
-    pub warnings: Vec<String>,
-}
-
-/// Options for a new token or invitation.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenOptions {
-    /// How often it may be used.
-    pub uses: u32,
-    /// Its lifetime.
-    pub ttl: Duration,
-    /// The role that it admits.
-    pub role: TokenRole,
-    /// The role that a client is given; `None`: `view`.
-    pub grant: Option<String>,
-    /// The address of a joiner that this node is to dial, because it cannot dial any member.
-    pub call: Option<std::net::SocketAddr>,
-}
-
-/// A token as `skein token list` shows it: nothing of its secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenInfo {
-    /// Its id.
-    pub id: String,
-    /// `member`, `observer` or `client`.
-    pub role: String,
-    /// How often it was used, as far as is known here.
-    pub used: i64,
-    /// How often it may be used.
-    pub uses: i64,
-    /// Seconds until it expires; negative once it has.
-    pub seconds_left: i64,
-}
-
-/// What `/skein/v1/status` needs beyond objects.
-#[derive(Debug, Clone, Default)]
-pub struct Overview {
-    /// This node's name.
-    pub name: String,
-    /// Each node's API address, by name.
-    pub api_addresses: BTreeMap<String, String>,
-    /// Each field in conflict: its object, its path and its values.
-    pub conflicts: Vec<(ApiRef, String, Vec<MergedValue>)>,
-    /// The custom kinds that have objects, with or without a definition; also that of definitions.
-    pub custom_kinds: Vec<Kind>,
-    /// What is wrong with Ingresses on every node alike: the reason of its event, and its message.
-    pub ingress_problems: Vec<(ApiRef, &'static str, String)>,
-    /// The Ingresses that no other controller serves.
-    pub served_ingresses: BTreeSet<NameIn>,
-    /// What the live nodes have found out, by name.
-    pub checkups: BTreeMap<String, Checkup>,
-    /// How backups are doing, if there are any.
-    pub backups: Option<Backups>,
-    /// The targets of notifications that keep failing.
-    pub failing_targets: Vec<FailingTarget>,
-    /// Where the nodes are.
-    pub sites: SiteFacts,
-    /// The ServiceAccounts that need a majority.
-    pub strict_accounts: Vec<(ApiRef, Consistency)>,
-    /// Whether this node refuses them now.
-    pub lacks_majority: bool,
-}
 
 /// Which lines of which container to read. Also travels to the peer that runs the pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -154,9 +65,6 @@ pub type Known = (Arc<Rendered>, Authored);
 
 /// A custom object as it is shown, and as it is stored.
 pub type Custom = (Arc<Rendered>, Stored);
-
-/// This node's objects and trash, and the peers to ask for more of the trash, with their names.
-pub type Past = (skein_history::Snapshot, Vec<(NodeId, String)>);
 
 /// A log's chunks, until the container exits or the reader disconnects.
 pub type LogStream = BoxStream<'static, std::io::Result<Bytes>>;
@@ -185,7 +93,7 @@ pub trait UsageSource: Send + Sync + 'static {
 }
 
 /// The node, as the API sees it. Only [`Backend::write`] (bounded by its durability setting) and [`Backend::open_peer`]
-/// wait for other nodes.
+/// wait for other nodes. The only defaults are slower ways to the same result, so a method that is forgotten does not compile.
 pub trait Backend: LogSource + UsageSource {
     /// This node.
     fn me(&self) -> NodeId;
@@ -197,48 +105,25 @@ pub trait Backend: LogSource + UsageSource {
     fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>>;
 
     /// One custom object. What is stored is ahead of what is shown while values are on their way or unsettled.
-    fn custom(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Custom>, Stopped>> {
-        drop(object);
-        Box::pin(std::future::ready(Ok(None)))
-    }
+    fn custom(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Custom>, Stopped>>;
 
     /// The custom objects with concurrent bodies that this node coordinates.
-    fn unsettled(&self) -> BoxFuture<'_, Result<Vec<Stored>, Stopped>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
+    fn unsettled(&self) -> BoxFuture<'_, Result<Vec<Stored>, Stopped>>;
 
     /// How a ServiceAccount is served here now.
-    fn consistency(&self, namespace: String, name: String) -> BoxFuture<'_, Result<AccountConsistency, Stopped>> {
-        drop((namespace, name));
-        Box::pin(std::future::ready(Ok(AccountConsistency::default())))
-    }
+    fn consistency(&self, namespace: String, name: String) -> BoxFuture<'_, Result<AccountConsistency, Stopped>>;
 
     /// Whether the state has room for a write.
-    fn admit_size<'a>(&'a self, _op: &'a WriteOp) -> BoxFuture<'a, Result<Result<(), StateFull>, Stopped>> {
-        Box::pin(std::future::ready(Ok(Ok(()))))
-    }
-
-    /// What the history is read from.
-    fn history(&self) -> BoxFuture<'_, Result<Option<Past>, Stopped>> {
-        Box::pin(std::future::ready(Ok(None)))
-    }
+    fn admit_size<'a>(&'a self, op: &'a WriteOp) -> BoxFuture<'a, Result<Result<(), StateFull>, Stopped>>;
 
     /// The key that an object in a namespace would get if it were created now; `None` without that namespace.
-    fn next_key(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<ObjectKey>, Stopped>> {
-        drop(object);
-        Box::pin(std::future::ready(Ok(None)))
-    }
+    fn next_key(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<ObjectKey>, Stopped>>;
 
     /// The uid that an object would get if it were created now; `None` without its namespace.
-    fn next_uid(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<String>, Stopped>> {
-        drop(object);
-        Box::pin(std::future::ready(Ok(None)))
-    }
+    fn next_uid(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<String>, Stopped>>;
 
     /// The names of the members that run an earlier release than this node.
-    fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
+    fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>>;
 
     /// All objects of a kind, in one namespace or in all, in the order of namespace and name.
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>>;
@@ -286,16 +171,10 @@ pub trait Backend: LogSource + UsageSource {
         name: ApiRef,
         before: Option<Arc<Value>>,
         service: Value,
-    ) -> BoxFuture<'_, Result<Result<Value, Vec<Refusal>>, Stopped>> {
-        drop((name, before));
-        Box::pin(std::future::ready(Ok(Ok(service))))
-    }
+    ) -> BoxFuture<'_, Result<Result<Value, Vec<Refusal>>, Stopped>>;
 
     /// What the author of a Service, an Ingress or a pod should know of the ports and the address that it asks for.
-    fn port_warnings(&self, name: ApiRef, object: Value) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
-        drop((name, object));
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
+    fn port_warnings(&self, name: ApiRef, object: Value) -> BoxFuture<'_, Result<Vec<String>, Stopped>>;
 
     /// Writes, and returns once the write has the requested durability.
     fn write(&self, request: WriteRequest) -> BoxFuture<'_, Result<Result<WriteReply, WriteError>, Stopped>>;
@@ -307,101 +186,14 @@ pub trait Backend: LogSource + UsageSource {
     /// itself.
     fn open_peer(&self, peer: NodeId, header: Bytes) -> BoxFuture<'_, Result<PeerStream, LogError>>;
 
-    /// A join token.
-    fn create_token(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>>;
-
-    /// All tokens, including expired ones.
-    fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, AdminError>>;
-
-    /// Revokes a token by id or id prefix. Returns the full id.
-    fn revoke_token(&self, id: String) -> BoxFuture<'_, Result<String, AdminError>>;
-
-    /// Creates an invitation and returns its code, which only this node knows.
-    fn invite(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>>;
-
-    /// The status of this node's invitation with that number; `None` once it is forgotten.
-    fn invitation(&self, number: u8) -> BoxFuture<'_, Result<Option<InvitationStatus>, AdminError>>;
-
-    /// All members, those that left included.
-    fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>>;
-
-    /// The leader that this node follows, if there is one now.
-    fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>>;
-
-    /// The devices of the machines that are up, each with its machine's name.
-    fn devices(&self) -> BoxFuture<'_, Result<Vec<(String, skein_model::devices::Listed)>, Stopped>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
-
-    /// See [`Overview`].
-    fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {
-        Box::pin(std::future::ready(Ok(Overview::default())))
-    }
-
-    /// Answers a request of `skein notify`, and makes its writes through `shell`. It may wait for a target's answer.
-    fn notify(&self, shell: Arc<Shell>, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
-        drop((shell, request));
-        Box::pin(std::future::ready(Err(AdminError("this node sends no notifications".to_owned()))))
-    }
-
-    /// What would stop without each machine and each site; it may take many seconds. `is_brief`: only what the status may mention,
-    /// within half a second.
-    fn forecasts(&self, is_brief: bool) -> BoxFuture<'_, Result<Vec<Forecast>, AdminError>> {
-        let _ = is_brief;
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
-
-    /// Answers a [request](skein_status::drill::Request) of `skein drill --for`. It waits for other nodes.
-    fn drill(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
-        drop(request);
-        Box::pin(std::future::ready(Err(AdminError("this node leads no drills".to_owned()))))
-    }
-
-    /// The node's registry, if it has one.
-    fn images(&self) -> Option<Arc<skein_images::Images>> {
-        None
-    }
-
-    /// The data of deleted claims, if this node can find it.
-    fn claim_data(&self) -> Option<Arc<dyn crate::claim_data::ClaimData>> {
-        None
-    }
-
-    /// How far each member is with what this node has now. Returns once all their disks have it, or after `limit`.
-    fn sync(&self, _limit: Duration) -> BoxFuture<'_, Result<Vec<crate::sync::MemberSync>, AdminError>> {
-        Box::pin(std::future::ready(Err(AdminError("this node cannot ask its peers".to_owned()))))
-    }
-
-    /// A day's graphs, from the node that keeps them.
-    fn graphs(&self, _subject: graphs::Subject) -> BoxFuture<'_, Result<graphs::Graphs, AdminError>> {
-        Box::pin(std::future::ready(Err(AdminError("this node keeps no graphs".to_owned()))))
-    }
+    /// Whether this node is the leader now.
+    fn is_leader(&self) -> BoxFuture<'_, bool>;
 
     /// Whether this node can have a pod network, so that a cluster that has none yet is about to get one.
-    fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {
-        Box::pin(std::future::ready(Ok(false)))
-    }
-
-    /// Leaves the cluster; the daemon stops after the answer. Returns what is still running and how to stop it, if anything.
-    fn leave(&self) -> BoxFuture<'_, Result<Option<String>, AdminError>>;
-
-    /// Permanently removes a member, by name or id. Idempotent.
-    fn remove(&self, peer: String) -> BoxFuture<'_, Result<Removal, AdminError>>;
-
-    /// Makes new keys for the cluster: its authority, its tokens' key, the administrator's token, the key of its data.
-    /// Earlier credentials stay valid for the grace period.
-    fn rotate(&self, grace: Duration) -> BoxFuture<'_, Result<Rotated, AdminError>>;
-
-    /// Explains an object's state, line by line: a pod by its name, anything else as `KIND/NAME`.
-    fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>>;
+    fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>>;
 
     /// The features that all members support.
-    fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>> {
-        Box::pin(std::future::ready(Ok(Features::SUPPORTED)))
-    }
-
-    /// The hash of everything that is replicated, in hexadecimal.
-    fn state_hash(&self) -> BoxFuture<'_, Result<String, AdminError>>;
+    fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>>;
 
     /// Refreshes the metrics that come from the node: membership, leadership and network.
     fn measure<'a>(&'a self, metrics: &'a Metrics) -> BoxFuture<'a, ()>;
@@ -412,4 +204,16 @@ pub trait Backend: LogSource + UsageSource {
 
     /// Whether this node takes requests: its state is loaded and its core runs.
     fn ready(&self) -> BoxFuture<'_, bool>;
+}
+
+impl From<AdminError> for Status {
+    fn from(error: AdminError) -> Self {
+        Status::new(422, "Invalid", error.to_string())
+    }
+}
+
+impl From<Stopped> for AdminError {
+    fn from(stopped: Stopped) -> Self {
+        AdminError(stopped.to_string())
+    }
 }

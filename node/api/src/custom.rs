@@ -19,13 +19,14 @@ use super::shell::{Call, Shell};
 use skein_kube::query::Query;
 
 mod admit;
-pub(crate) mod catalog;
+pub mod catalog;
 mod remove;
 pub(crate) mod settle;
 mod view;
 mod write;
 
-pub(crate) use view::{View, is_missing};
+pub(crate) use view::View;
+pub use view::is_missing;
 
 /// A request about a custom kind.
 struct Request<'a> {

@@ -94,7 +94,7 @@ struct Endpoint {
     node: String,
 }
 
-pub(crate) fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or("")
 }
 

@@ -1,20 +1,18 @@
-//! The daemon's HTTP layer: Kubernetes' REST API over TLS and a Unix socket, and skein's own verbs on the socket.
+//! The daemon's HTTP layer: Kubernetes' REST API over TLS and a Unix socket.
 //!
-//! API semantics (routes, patches, defaults, tables, messages) are in `skein-kube`, and state is behind [`backend::Backend`]. This module
-//! handles requests and responses.
+//! API semantics (routes, patches, defaults, tables, messages) are in `skein-kube`, and state is behind [`backend::Backend`].
+//! Features add their routes to the [`table`], and write objects through a [`writer`]. This crate knows none of them.
 
 pub mod access;
-pub mod admin;
 pub mod admit;
 pub mod answer;
 pub mod apply;
+pub mod attribution;
 pub mod audit;
 pub mod backend;
-pub mod claim_data;
 mod claims;
-pub mod clients;
 mod copies;
-mod custom;
+pub mod custom;
 mod derived;
 pub mod dial;
 mod documents;
@@ -22,24 +20,18 @@ pub mod ephemeral;
 pub mod events;
 mod evict;
 mod exposure;
+pub mod fairness;
 pub mod health;
-pub mod history;
 pub mod hub;
-pub mod invitation;
 mod limits;
 pub mod logs;
 pub mod managers;
 pub mod metrics;
-mod outdated;
-mod overview;
-mod page;
 mod paging;
 pub mod paths;
 pub mod proxy;
 mod quotas;
-mod reachability;
 pub mod read;
-pub mod registry;
 pub mod remote_logs;
 pub mod remove;
 pub mod routes;
@@ -47,17 +39,17 @@ pub mod scale;
 mod selected;
 pub mod server;
 mod services;
+pub mod sessions;
 pub mod shell;
-mod snapshots;
 pub mod status;
 pub mod stream_kind;
 pub mod streams;
-pub mod sync;
+pub mod table;
 mod tenancy;
 mod token_secrets;
 mod too_early;
 mod unread;
 pub mod usage;
-pub mod users;
 pub mod watch;
 pub mod write;
+pub mod writer;

@@ -10,16 +10,16 @@ use futures::{StreamExt as _, stream};
 use serde_json::Value;
 use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
+use skein_kube::query::Query;
 use skein_kube::status::Status;
 use skein_kube::time::parse_rfc3339;
-use skein_limits::streams::Full;
 
 use super::answer::{Answer, set_content_type, too_many};
 use super::backend::{ApiRef, Backend, LogError, LogRequest, LogStream, Rendered};
 use super::remote_logs;
 use super::shell::{Call, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
-use skein_kube::query::Query;
+use crate::fairness::streams::Full;
 
 mod socket;
 
@@ -171,7 +171,7 @@ pub(super) async fn on_node(backend: &dyn Backend, node: NodeId, what: &str, why
 }
 
 /// The node id in a Node object.
-pub(super) fn id_of_node(node: &Value) -> Option<NodeId> {
+pub fn id_of_node(node: &Value) -> Option<NodeId> {
     node["spec"]["providerID"].as_str()?.strip_prefix(PROVIDER_PREFIX)?.parse().ok()
 }
 

@@ -10,22 +10,13 @@ use skein_kube::status::Status;
 
 use skein_kube::query::decode_part;
 
-/// Every route that discovery does not list. `*` stands for one part, and at the end for any number. Outside `/api` and `/apis` no other
-/// path is answered, so a new route must be here, where the test of who may use which route finds it.
+/// Kubernetes' routes that discovery does not list. `*` stands for one part, and at the end for any number. Outside `/api`, `/apis` and
+/// the [table](crate::table) no other path is answered, so the test of who may use which route finds them all.
 #[rustfmt::skip]
 pub const ROUTES: &[&str] = &[
     "/", "/version", "/api", "/apis", "/openapi/*", "/healthz/*", "/livez/*", "/readyz/*",
     "/metrics", "/metrics/resource", "/metrics/cadvisor", "/api/v1/nodes/*/proxy/metrics/*",
     "/api/v1/namespaces/*/pods/*/proxy/*", "/api/v1/namespaces/*/services/*/proxy/*",
-    "/ui/*", "/ui/sign-in", "/v2/*", "/v2/_catalog", "/v2/_skein/login", "/v2/_skein/images/*",
-    "/skein/v1/page/parse", "/skein/v1/page/print", "/skein/v1/page/compose", "/skein/v1/page/project",
-    "/skein/v1/page/phone", "/skein/v1/page/sign-out",
-    "/skein/v1/status", "/skein/v1/why", "/skein/v1/drill", "/skein/v1/sync", "/skein/v1/graphs", "/skein/v1/outdated-images",
-    "/skein/v1/peers", "/skein/v1/leader", "/skein/v1/state-hash", "/skein/v1/devices", "/skein/v1/users",
-    "/skein/v1/history", "/skein/v1/blame", "/skein/v1/diff", "/skein/v1/trash", "/skein/v1/undo", "/skein/v1/empty-trash",
-    "/skein/v1/volumes", "/skein/v1/convert", "/skein/v1/fill",
-    "/skein/v1/tokens", "/skein/v1/revoke-token", "/skein/v1/invitations", "/skein/v1/kubeconfig", "/skein/v1/revoke",
-    "/skein/v1/backups", "/skein/v1/drills", "/skein/v1/notify", "/skein/v1/leave", "/skein/v1/remove", "/skein/v1/rotate",
 ];
 
 /// Whether a path is below `/api` or `/apis`, or one of [`ROUTES`].
@@ -33,10 +24,15 @@ pub(crate) fn is_routed(path: &str) -> bool {
     // A path that cannot be decoded is refused for that by its route.
     let decoded = parts(path).map(|parts| format!("/{}", parts.join("/")));
     let path = decoded.as_deref().unwrap_or(path);
-    let is_below = |base: &str| path.strip_prefix(base).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    let is_exactly = |route: &str| route.trim_end_matches('/') == path.trim_end_matches('/');
-    let is_it = |route: &&str| route.strip_suffix("/*").map_or_else(|| is_exactly(route), is_below);
-    is_below("/api") || is_below("/apis") || ROUTES.iter().any(is_it)
+    ["/api/*", "/apis/*"].iter().chain(ROUTES).any(|route| matches(route, path))
+}
+
+/// Whether a path is that of a route, or below one that ends with `/*`.
+pub(crate) fn matches(route: &str, path: &str) -> bool {
+    match route.strip_suffix("/*") {
+        Some(base) => path.strip_prefix(base).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+        None => route.trim_end_matches('/') == path.trim_end_matches('/'),
+    }
 }
 
 /// The target of a URL path.

@@ -6,6 +6,7 @@ use axum::http::{Method, StatusCode, header};
 use serde_json::Value;
 use skein_kube::admission::WriteOptions;
 use skein_kube::field_selector::{FieldSelector, FieldSelectorError};
+use skein_kube::query::Query;
 use skein_kube::resource::{MEASURED, Resource, Subresource, TOKEN_REVIEWS};
 use skein_kube::status::Status;
 use skein_kube::{body, review};
@@ -14,12 +15,10 @@ use super::answer::{Answer, bytes_answer, json_answer};
 use super::backend::ApiRef;
 use super::hub::Client;
 use super::paths::{self, Route};
-use super::read::Shown;
+use super::read::{self, Shown};
 use super::shell::{Call, Shell};
-use super::{
-    access, custom, documents, ephemeral, evict, logs, overview, read, remove, scale, status, streams, usage, write,
-};
-use skein_kube::query::Query;
+use super::table::Reply;
+use super::{access, custom, documents, ephemeral, evict, logs, remove, scale, status, streams, usage, write};
 
 /// A request whose path and query have been read.
 pub struct ApiRequest<'a> {
@@ -70,19 +69,21 @@ impl Target {
 ///
 /// # Errors
 /// When the path leads nowhere, the method is not one for it, or the verb failed.
-pub async fn serve(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
-    let client = Client::of(&call);
-    // Only a write is told who has what it asks for.
-    let reader = (!reads(&call) && !call.caller.user.is_master()).then(|| call.caller.user.clone());
-    let mut outcome = dispatch(shell, call).await;
-    if let Some(user) = reader {
-        overview::hide_others(shell, &user, &mut outcome).await?;
-    }
-    let answer = outcome?;
-    if let Some(read::Written(version)) = answer.extensions().get() {
-        shell.hub.note_given(client, *version);
-    }
-    Ok(answer)
+pub(crate) fn serve(shell: &Arc<Shell>, call: Call) -> Reply<'_> {
+    Box::pin(async move {
+        let client = Client::of(&call);
+        // Only a write is told who has what it asks for.
+        let reader = (!reads(&call) && !call.caller.user.is_master()).then(|| call.caller.user.clone());
+        let mut outcome = dispatch(shell, call).await;
+        if let Some(user) = reader {
+            access::visible::hide_others(shell, &user, &mut outcome).await?;
+        }
+        let answer = outcome?;
+        if let Some(read::Written(version)) = answer.extensions().get() {
+            shell.hub.note_given(client, *version);
+        }
+        Ok(answer)
+    })
 }
 
 async fn dispatch(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {

@@ -18,11 +18,8 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-pub use skein_limits::connections::CONNECTIONS_LIMIT;
-use skein_limits::connections::{ConnectionLimits, ConnectionPermit};
 use skein_pki::ServerIdentity;
 use skein_pki::client::{ClientCertificate, Subject};
-pub use skein_wire::SOCKET_FILE;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -33,8 +30,13 @@ use tokio_util::task::TaskTracker;
 use super::audit::Audit;
 use super::proxy::aggregated;
 use super::shell::{Origin, Shell, now_ms};
+use super::table::Table;
 use super::unread::{UNREAD_LIMIT, WriteTimeout};
 use super::{custom, events, services, token_secrets};
+use crate::fairness::connections::{ConnectionLimits, ConnectionPermit};
+
+pub use crate::fairness::connections::CONNECTIONS_LIMIT;
+pub use skein_wire::SOCKET_FILE;
 
 /// Where the socket is made. The path of a socket must be short: this one is no longer than that of the socket itself.
 const MAKING_DIRECTORY: &str = ".making";
@@ -106,13 +108,20 @@ pub struct Server {
     stop: CancellationToken,
     tasks: TaskTracker,
     shell: Arc<Shell>,
+    /// The features in it hold the shell, which so cannot own it.
+    _table: Arc<Table>,
 }
 
 /// Opens the API on a TLS address (port 0: any) and on the socket in `data_dir`.
 ///
 /// # Errors
 /// When either cannot be opened; then neither is.
-pub fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> BoxFuture<'_, Result<Server, ListenError>> {
+pub fn listen(
+    shell: Arc<Shell>,
+    table: Table,
+    api: SocketAddr,
+    data_dir: &Path,
+) -> BoxFuture<'_, Result<Server, ListenError>> {
     Box::pin(async move {
         let tls = Arc::new(Tls::of(shell.identity.clone())?);
         let refused = |source| ListenError::Address { address: api, source };
@@ -124,6 +133,8 @@ pub fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> BoxFuture<
         let audit = audit.map_err(|source| ListenError::Audit { dir: data_dir.to_owned(), source })?;
         // A shell that is already listening keeps its log.
         let _ = shell.audit.set(audit);
+        let table = Arc::new(table);
+        shell.set_table(&table);
         let (stop, tasks) = (shell.stop.clone(), TaskTracker::new());
         tasks.spawn(accept_tls(tcp, tls, shell.clone(), tasks.clone()));
         tasks.spawn(accept_unix(unix, shell.clone(), tasks.clone()));
@@ -134,7 +145,7 @@ pub fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> BoxFuture<
         tasks.spawn(shell.stop.clone().run_until_cancelled_owned(token_secrets::follow(shell.clone())));
         tasks.spawn(shell.stop.clone().run_until_cancelled_owned(super::admit::stored::follow(shell.clone())));
         tasks.close();
-        Ok(Server { address, socket, stop, tasks, shell })
+        Ok(Server { address, socket, stop, tasks, shell, _table: table })
     })
 }
 
@@ -302,7 +313,7 @@ async fn serve_tls(
             let shown = tls.shown(&stream);
             serve_connection(stream, Origin::Network(from), shown, Some(connection_permit.clone()), shell.clone())
                 .await;
-            crate::history::end_connection(shell, from);
+            crate::attribution::end_connection(shell, from);
         }
         // Nothing was asked for.
         Ok(None) => {}
@@ -410,7 +421,7 @@ async fn serve_connection<S>(
             if let Some(connection_permit) = connection_permit {
                 request.extensions_mut().insert(connection_permit);
             }
-            let answer: Response<Body> = Box::pin(shell.answer(origin, certificate.as_deref(), request)).await;
+            let answer: Response<Body> = shell.answer(origin, certificate.as_deref(), request).await;
             Ok::<_, std::convert::Infallible>(answer.map(|body| Holding { body, _held: busy }))
         }
     });

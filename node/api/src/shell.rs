@@ -1,9 +1,9 @@
-//! The request pipeline: authentication, timeout, handler failures and logging. `routes` and `admin` dispatch.
+//! The request pipeline: authentication, timeout, handler failures and logging. `routes` and `table` dispatch.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
@@ -17,12 +17,9 @@ use skein_gossip::NodeId;
 use skein_gossip::once::LogThrottle;
 use skein_kube::authorize::User;
 use skein_kube::status::Status;
-use skein_limits::connections::ConnectionPermit;
-use skein_limits::streams::{QuotaPermit, UserQuotas};
 use skein_model::request::LOST_STATE;
 use skein_pki::ServerIdentity;
 use skein_pki::client::ClientCertificate;
-pub use skein_wire::BODY_LIMIT;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -32,6 +29,7 @@ use tracing::Instrument as _;
 use super::access::credential::Credential;
 use super::access::known::Cache;
 use super::access::{self, Caller, authenticate, impersonate, strict};
+use super::admit::Warnings;
 use super::admit::configured::{self, Configured};
 use super::admit::stored::Verdicts;
 use super::answer::{self, Answer, too_many};
@@ -44,10 +42,16 @@ use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
 use super::proxy::aggregated::Discovered;
 use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
+use super::table::{self, Endpoint, Reply, Route, Table, Upload};
 use super::usage::kubelet;
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
-use super::{admin, admit, health, history, page, paths, proxy, registry, routes};
+use super::writer::Context;
+use super::{health, paths, proxy, routes};
+use crate::fairness::connections::ConnectionPermit;
+use crate::fairness::streams::{QuotaPermit, UserQuotas};
 use crate::metrics::Metrics;
+
+pub use skein_wire::BODY_LIMIT;
 
 /// How long a request may take until the response headers. Watches and logs go on after that.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(60);
@@ -115,8 +119,8 @@ pub struct Shell {
     pub(super) definitions: Cache<Definitions>,
     pub(super) previous_definitions: Previous,
     /// The operations that may still go on.
-    pub(super) operations: Mutex<skein_history::Sessions>,
-    pub(super) history_turn: tokio::sync::Mutex<()>,
+    pub(super) operations: Mutex<skein_model::session::Sessions>,
+    table: OnceLock<Weak<Table>>,
     started: Instant,
 }
 
@@ -145,11 +149,13 @@ pub struct Call {
     pub credential: Arc<Credential>,
     /// The connection, for handlers that upgrade it.
     pub upgrade: Option<OnUpgrade>,
+    pub(crate) context: Context,
+    pub(crate) warnings: Warnings,
 }
 
 impl Caller {
     /// See [`Call::user`].
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         let name = match &self.by {
             None => self.user.name.clone(),
             Some(by) => format!("{} (by {})", self.user.name, by.name),
@@ -159,14 +165,34 @@ impl Caller {
 }
 
 impl Call {
-    /// The same caller's request for something else. A PATCH is a merge patch.
-    pub(crate) fn another(&self, method: Method, path: &str, body: &serde_json::Value) -> Result<Call, Status> {
-        let uri = path.parse().map_err(|_| Status::bad_request(format!("{path:?} cannot be in a path")))?;
-        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let headers = [(header::CONTENT_TYPE, content_type), (header::USER_AGENT, "skein")];
-        let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-        let (origin, caller, credential) = (self.origin, self.caller.clone(), self.credential.clone());
-        Ok(Call { method, uri, headers, body: body.to_string().into(), origin, caller, credential, upgrade: None })
+    /// Reads the body of a client's request.
+    async fn read(
+        request: Request<Body>,
+        origin: Origin,
+        caller: Caller,
+        credential: Credential,
+    ) -> Result<Self, Status> {
+        let (mut head, body) = request.into_parts();
+        let upgrade = head.extensions.remove::<OnUpgrade>();
+        let body = match Limited::new(body, BODY_LIMIT).collect().await {
+            Ok(body) => body.to_bytes(),
+            Err(error) if error.is::<http_body_util::LengthLimitError>() => {
+                return Err(Status::too_large(BODY_LIMIT));
+            }
+            Err(error) => return Err(Status::bad_request(format!("the request's body could not be read: {error}"))),
+        };
+        Ok(Call {
+            method: head.method,
+            uri: head.uri,
+            headers: head.headers,
+            body,
+            origin,
+            caller,
+            credential: Arc::new(credential),
+            upgrade,
+            context: Context::default(),
+            warnings: Warnings::default(),
+        })
     }
 
     /// A write that the daemon makes as `user`, and that passes admission like a client's.
@@ -180,6 +206,8 @@ impl Call {
             caller: Caller::of(User { name: user.to_owned(), ..User::default() }),
             credential: Arc::new(Credential::Socket),
             upgrade: None,
+            context: Context::default(),
+            warnings: Warnings::default(),
         }
     }
 
@@ -257,7 +285,7 @@ impl Shell {
             stop: CancellationToken::new(),
             refusal_log: Mutex::default(),
             operations: Mutex::default(),
-            history_turn: tokio::sync::Mutex::default(),
+            table: OnceLock::new(),
             started: Instant::now(),
         }
     }
@@ -276,43 +304,56 @@ impl Shell {
         }
     }
 
-    /// Answers one request, given the client's certificate if it presented one. Never fails: errors become responses.
-    pub async fn answer(
-        self: &Arc<Self>,
-        origin: Origin,
-        certificate: Option<&ClientCertificate>,
-        mut request: Request<Body>,
-    ) -> Answer {
-        let is_for_registry = registry::is_its(request.uri().path());
-        if is_for_registry {
-            registry::read_password(request.headers_mut());
-        }
-        let mut line = AuditGuard::begin(self.clone(), origin, &request);
-        // Only the path: queries may be sensitive, and headers hold the token.
-        let span = tracing::debug_span!("api", method = %request.method(), path = request.uri().path());
-        let handled = self.limited(origin, certificate, request, &mut line).instrument(span.clone()).await;
-        let mut answer = handled.unwrap_or_else(|status| answer::failure(&status));
-        if is_for_registry && answer.status() == StatusCode::UNAUTHORIZED {
-            registry::challenge(&mut answer);
-        }
-        if answer.status().is_server_error() {
-            self.metrics.api_errors.increment();
-        }
-        let took = line.end(answer.status().as_u16());
-        span.in_scope(|| tracing::debug!(status = answer.status().as_u16(), ms = took.as_millis(), "answered"));
-        answer
+    /// What features have added, while the API listens.
+    pub(crate) fn table(&self) -> Option<Arc<Table>> {
+        self.table.get()?.upgrade()
     }
 
-    async fn limited(
-        self: &Arc<Self>,
+    pub(crate) fn set_table(&self, table: &Arc<Table>) {
+        self.table.get_or_init(|| Arc::downgrade(table));
+    }
+
+    /// Answers one request, given the client's certificate if it presented one. Never fails: errors become responses.
+    pub(crate) fn answer<'a>(
+        self: &'a Arc<Self>,
         origin: Origin,
-        certificate: Option<&ClientCertificate>,
-        request: Request<Body>,
-        line: &mut AuditGuard,
-    ) -> Result<Answer, Status> {
-        let is_long = registry::is_its(request.uri().path()) || history::SLOW_PATHS.contains(&request.uri().path());
-        let limit = if is_long { registry::REQUEST_LIMIT } else { REQUEST_LIMIT };
-        let work = AssertUnwindSafe(self.admitted(origin, certificate, request, line)).catch_unwind();
+        certificate: Option<&'a ClientCertificate>,
+        mut request: Request<Body>,
+    ) -> BoxFuture<'a, Answer> {
+        Box::pin(async move {
+            let table = self.table();
+            let route = table.as_ref().and_then(|table| table.find(request.method(), request.uri().path()));
+            let login = route.and_then(Route::login);
+            if let Some(login) = login {
+                (login.to_bearer)(request.headers_mut());
+            }
+            let mut line = AuditGuard::begin(self.clone(), Entry::begin(origin, &request));
+            // Only the path: queries may be sensitive, and headers hold the token.
+            let span = tracing::debug_span!("api", method = %request.method(), path = request.uri().path());
+            let limit = route.map_or(REQUEST_LIMIT, |route| route.timeout);
+            let work = Box::pin(self.admitted(origin, certificate, route, request, &mut line));
+            let handled = self.limited(limit, work).instrument(span.clone()).await;
+            let mut answer = handled.unwrap_or_else(|status| answer::failure(&status));
+            if let Some(login) = login.filter(|_| answer.status() == StatusCode::UNAUTHORIZED) {
+                answer.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(login.challenge));
+            }
+            let took = line.end(answer.status().as_u16());
+            span.in_scope(|| tracing::debug!(status = answer.status().as_u16(), ms = took.as_millis(), "answered"));
+            answer
+        })
+    }
+
+    /// Serves a request of the daemon with the time limit and the audit entry of a client's.
+    pub(crate) async fn serve_audited(self: &Arc<Self>, call: Call) -> Result<Answer, Status> {
+        let mut line = AuditGuard::begin(self.clone(), Entry::of(call.origin, &call.method, &call.uri, &call.headers));
+        line.entry().set_caller(&call.caller);
+        let result = self.limited(REQUEST_LIMIT, Box::pin(self.serve_kubernetes(call))).await;
+        line.end(result.as_ref().map_or_else(|status| status.code, |answer| answer.status().as_u16()));
+        result
+    }
+
+    async fn limited(&self, limit: Duration, work: Reply<'_>) -> Result<Answer, Status> {
+        let work = AssertUnwindSafe(work).catch_unwind();
         match tokio::time::timeout(limit, work).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {
@@ -331,11 +372,12 @@ impl Shell {
         self: &Arc<Self>,
         origin: Origin,
         certificate: Option<&ClientCertificate>,
+        route: Option<&Route<()>>,
         request: Request<Body>,
         line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
-        if !paths::is_routed(request.uri().path()) {
-            let (user, _) = self.user(origin, certificate, request.headers(), registry::audiences("")).await?;
+        if route.is_none() && !paths::is_routed(request.uri().path()) {
+            let (user, _) = self.user(origin, certificate, request.headers(), table::audiences(None)).await?;
             line.entry().set_caller(&Caller::of(user));
             return Err(Status::no_such_resource());
         }
@@ -343,15 +385,20 @@ impl Shell {
             line.entry().mark_health_check();
             return Ok(answer);
         }
-        if let Some(answer) = page::answer(request.method(), request.uri().path()) {
-            line.entry().mark_health_check();
-            return Ok(answer);
+        let endpoint = route.map(|route| &route.endpoint);
+        match (endpoint, request.method()) {
+            (Some(Endpoint::Files(find)), &Method::GET | &Method::HEAD) => {
+                if let Some(answer) = find(request.uri().path()) {
+                    line.entry().mark_health_check();
+                    return Ok(answer);
+                }
+            }
+            (Some(Endpoint::Anonymous(handler)), &Method::POST) => {
+                return handler((), self.clone(), (origin, request.into_body())).await;
+            }
+            _ => {}
         }
-        if page::is_sign_in(&request) {
-            return Box::pin(page::sign_in(self, origin, request.into_body())).await;
-        }
-        let audiences = registry::audiences(request.uri().path());
-        let (user, credential) = self.user(origin, certificate, request.headers(), audiences).await?;
+        let (user, credential) = self.user(origin, certificate, request.headers(), table::audiences(route)).await?;
         // Recorded first, so that a refused impersonation is still attributed.
         line.entry().set_caller(&Caller::of(user.clone()));
         if let Some(connection_permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
@@ -360,48 +407,42 @@ impl Shell {
         }
         let caller = impersonate::caller(self, user, request.headers()).await?;
         line.entry().set_caller(&caller);
-        if registry::is_its(request.uri().path()) {
-            return Box::pin(registry::serve(self, &caller, &credential, request)).await;
+        if let Some(Endpoint::Upload(_, handler)) = endpoint {
+            return handler((), self.clone(), Upload { caller, credential, request }).await;
         }
-        let (mut head, body) = request.into_parts();
-        let upgrade = head.extensions.remove::<OnUpgrade>();
-        let body = match Limited::new(body, BODY_LIMIT).collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(error) if error.is::<http_body_util::LengthLimitError>() => {
-                return Err(Status::too_large(BODY_LIMIT));
-            }
-            Err(error) => return Err(Status::bad_request(format!("the request's body could not be read: {error}"))),
-        };
-        let (method, uri, headers, credential) = (head.method, head.uri, head.headers, Arc::new(credential));
-        let call = Call { method, uri, headers, body, origin, caller, credential, upgrade };
+        let call = Call::read(request, origin, caller, credential).await?;
+        if let Some(route) = route {
+            return route.serve(self, call).await;
+        }
         if call.path() == "/metrics" {
-            // This port is both the API server's and the kubelet's, and either's right will do.
-            let by_path =
-                access::permit(self, &call.caller.user, &access::path_action(&call.method, call.path())).await;
-            if by_path.is_err() && kubelet::permit_here(self, &call).await.is_err() {
-                by_path?;
-            }
-            self.backend.measure(&self.metrics).await;
-            let text = self.metrics.render();
-            return Ok(super::answer::bytes_answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text));
+            return self.serve_metrics(&call).await;
         }
-        if call.path().starts_with(page::ROUTES) {
-            return Box::pin(page::serve(self, &call)).await;
+        let warnings = call.warnings.clone();
+        warnings.attach(self.serve_kubernetes(call).await)
+    }
+
+    async fn serve_metrics(self: &Arc<Self>, call: &Call) -> Result<Answer, Status> {
+        // This port is both the API server's and the kubelet's, and either's right will do.
+        let by_path = access::permit(self, &call.caller.user, &access::path_action(&call.method, call.path())).await;
+        if by_path.is_err() && kubelet::permit_here(self, call).await.is_err() {
+            by_path?;
         }
-        if call.path().starts_with("/skein/") {
-            return admin::serve(self, &call).await;
-        }
+        self.backend.measure(&self.metrics).await;
+        Ok(answer::bytes_answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", self.metrics.render()))
+    }
+
+    async fn serve_kubernetes(self: &Arc<Self>, call: Call) -> Result<Answer, Status> {
         if !self.backend.has_state().await {
             return Err(Status::unavailable(LOST_STATE, 5));
         }
         strict::check(self, &call.caller.user).await?;
         let is_large = call.body.len() > LARGE_BODY_BYTES;
-        let mut work = Box::pin(admit::with_warnings(async move {
+        let mut work = Box::pin(async move {
             if let Some(answer) = proxy::serve(self, &call).await? {
                 return Ok(answer);
             }
             routes::serve(self, call).await
-        }));
+        });
         if !is_large || Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
             return work.await;
         }
@@ -439,8 +480,8 @@ struct AuditGuard {
 }
 
 impl AuditGuard {
-    fn begin(shell: Arc<Shell>, origin: Origin, request: &Request<Body>) -> Self {
-        AuditGuard { shell, started: Instant::now(), entry: Entry::begin(origin, request), is_written: false }
+    fn begin(shell: Arc<Shell>, entry: Entry) -> Self {
+        AuditGuard { shell, started: Instant::now(), entry, is_written: false }
     }
 
     fn entry(&mut self) -> &mut Entry {
@@ -456,6 +497,9 @@ impl AuditGuard {
         let took = self.started.elapsed();
         self.is_written = true;
         self.shell.metrics.api_requests.increment();
+        if code >= 500 {
+            self.shell.metrics.api_errors.increment();
+        }
         self.shell.metrics.api_duration.observe(took);
         if let Some(audit) = self.shell.audit.get() {
             audit.write(std::mem::take(&mut self.entry).end(code, took));

@@ -44,8 +44,6 @@ kinds! {
     Keys: r#"{"keys":"#, 1;
     /// Reads a volume for a backup.
     Volume: "backup-volume ", 2;
-    /// Runs a backup or a restore. A node serves it to itself, and to no peer.
-    BackupJob: r#"{"backupJob":{}}"#, 2;
     /// Asks a peer for the deleted objects that it keeps.
     Trash: "deleted-objects", 3;
     /// Brings a restored folder to the node that is to keep it.
@@ -69,6 +67,11 @@ kinds! {
 }
 
 impl StreamKind {
+    /// Every kind that this build knows.
+    pub fn all() -> impl Iterator<Item = StreamKind> {
+        KINDS.iter().map(|(kind, ..)| *kind)
+    }
+
     /// The kind that a header names; `None` if this build knows none such.
     #[must_use]
     pub fn of(header: &[u8]) -> Option<StreamKind> {

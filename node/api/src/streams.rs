@@ -15,20 +15,14 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use skein_gossip::NodeId;
 use skein_kube::authorize::Action;
+use skein_kube::query::Query;
 use skein_kube::resource::{PODS, Subresource};
 use skein_kube::status::Status;
 use skein_model::release::Feature;
 use skein_runtime::{ExecOptions, SessionError, StdStreams};
-use skein_streams::forward::{self, PORTS_LIMIT, Target};
-use skein_streams::{Client, PeerStream, serve_socket, serve_spdy};
-pub use skein_streams::{channels, frame, node_side, request, session, spdy};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::connect::connect;
-use self::request::{SessionRequest, Wanted};
-use self::session::{Nodes, OpenError};
-use self::spdy::Expected;
 use super::admit::built_in;
 use super::answer::{Answer, too_many};
 use super::backend::{ApiRef, Backend, Rendered};
@@ -36,7 +30,13 @@ use super::logs;
 use super::routes::ApiRequest;
 use super::shell::{Call, Shell};
 use super::stream_kind::StreamKind;
-use skein_kube::query::Query;
+use crate::sessions::forward::{self, PORTS_LIMIT, Target};
+use crate::sessions::request::{self, SessionRequest, Wanted};
+use crate::sessions::session::{self, Nodes, OpenError};
+use crate::sessions::spdy::Expected;
+use crate::sessions::{Client, PeerStream, channels, frame, serve_socket, serve_spdy};
+
+pub(crate) use self::connect::connect;
 
 /// The limit on clients with sessions through this peer; further ones must retry.
 pub const CLIENTS_LIMIT: usize = 256;

@@ -8,7 +8,7 @@ use skein_model::release::Feature;
 use skein_netplan::tenancy::{self, Write};
 use skein_values::image::OWN_TAGS;
 use skein_values::kind::SYSTEM_NAMESPACE;
-use skein_web::phone::LAN_NAME;
+use skein_wire::LAN_NAME;
 
 use super::backend::Rendered;
 use super::exposure::{is_ours, name_of};

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use futures::future::BoxFuture;
@@ -19,12 +18,11 @@ use skein_pki::token::{AccountClaims, BoundObject, Claims};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
-use crate::access::Caller;
-use crate::access::authenticate::master;
 use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
 use crate::dial::text;
-use crate::routes::{self, Target};
-use crate::shell::{Call, Shell, now_ms};
+use crate::routes::Target;
+use crate::shell::{Shell, now_ms};
+use crate::writer::{Address, Writer};
 
 const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
@@ -89,10 +87,7 @@ async fn fill_all(shell: &Arc<Shell>) -> Result<(), Stopped> {
     secrets.retain(|secret| {
         secret.value.text("type") == Some(TYPE) && secret.value["metadata"]["annotations"][MISSING_VALUES].is_null()
     });
-    let me = shell.backend.me().to_string();
-    if secrets.is_empty()
-        || !shell.backend.leader().await.is_ok_and(|leader| leader.is_some_and(|leader| leader.id == me))
-    {
+    if secrets.is_empty() || !shell.backend.is_leader().await {
         return Ok(());
     }
     for secret in secrets {
@@ -115,7 +110,7 @@ async fn fill(shell: &Arc<Shell>, secret: &Rendered) -> Result<(), Status> {
         name: text(&metadata["name"]).to_owned(),
         uid: text(&metadata["uid"]).to_owned(),
     });
-    let path = format!("/api/v1/namespaces/{namespace}/secrets/{}", own.name);
+    let address = Address::of(&SECRETS, namespace).named(&own.name);
     let annotations = json!({ACCOUNT_UID: account.uid});
     let wanted =
         AccountClaims { namespace: namespace.to_owned(), serviceaccount: account, pod: None, secret: Some(own) };
@@ -130,8 +125,7 @@ async fn fill(shell: &Arc<Shell>, secret: &Rendered) -> Result<(), Status> {
         "metadata": {"resourceVersion": shell.hub.version_of(secret).to_string(), "annotations": annotations},
         "data": {"token": token, "ca.crt": authority, "namespace": namespace},
     });
-    let call = Call { caller: Caller::of(master(WRITER)), ..Call::of_daemon(WRITER, "skein") };
-    Box::pin(routes::serve(shell, call.another(Method::PATCH, &path, &patch)?)).await.map(drop)
+    Writer::system(shell, WRITER).patch(&address, &patch).await.map(drop)
 }
 
 /// The token that a Secret with this one should have, both in base64; `None` if its token is not skein's to replace.

@@ -20,7 +20,6 @@ use super::read;
 use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 
-pub mod graphs;
 pub(crate) mod kubelet;
 pub mod peers;
 

@@ -13,7 +13,6 @@ use futures::{FutureExt as _, stream};
 use serde_json::{Value, json};
 use skein_crdt_state::Kind;
 use skein_kube::status::Status;
-use skein_limits::streams::Full;
 use skein_model::rendered::Managers;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -25,6 +24,7 @@ use super::hub::{Client, Entry, Refused, Snapshot, Start, Subscription, has_tag}
 use super::read::Shown;
 use super::read::list::piece_length;
 use super::shell::{Call, Shell};
+use crate::fairness::streams::Full;
 use crate::metrics::Metrics;
 
 /// How many watches may be open at once. At the limit, a new watch evicts the oldest of the heaviest user or gets 429.

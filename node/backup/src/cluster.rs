@@ -7,6 +7,7 @@ use std::pin::Pin;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skein_values::verb::Verb;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error::Result;
@@ -112,18 +113,13 @@ pub trait Cluster: Send + Sync {
     /// Its objects, keys and volumes now.
     fn state(&self) -> BoxFuture<'_, Result<State>>;
 
-    /// Makes a request of the Kubernetes API as the administrator. A `PATCH` is a JSON merge patch.
-    fn call(
-        &self,
-        method: &'static str,
-        path: String,
-        body: Value,
-    ) -> BoxFuture<'_, std::result::Result<Value, Refusal>>;
+    /// Makes a request of the Kubernetes API as the administrator.
+    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, Refusal>>;
 
     /// The same for a write of a workload, whose next pods are then to run the images of [`Object::ran`].
     fn call_with_images(
         &self,
-        method: &'static str,
+        verb: Verb,
         path: String,
         body: Value,
         ran: Value,

@@ -10,6 +10,7 @@ use std::{fs, io};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use serde_json::{Value, json};
+use skein_values::verb::Verb;
 use tempfile::TempDir;
 
 use crate::lock::{Lock, Purpose};
@@ -136,14 +137,9 @@ impl Cluster for Fake {
         ready(Ok(State { shares_images: true, ..self.state.clone() })).boxed()
     }
 
-    fn call(
-        &self,
-        method: &'static str,
-        path: String,
-        body: Value,
-    ) -> BoxFuture<'_, std::result::Result<Value, Refusal>> {
+    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, Refusal>> {
         self.bodies.lock().unwrap().push(body);
-        self.log.add(format!("{method} {}", path.trim_start_matches("/api/v1/namespaces/shop/")));
+        self.log.add(format!("{verb:?} {}", path.trim_start_matches("/api/v1/namespaces/shop/")));
         ready(Ok(json!({"status": {"phase": "Bound"}}))).boxed()
     }
 
@@ -163,12 +159,12 @@ impl Cluster for Fake {
 
     fn call_with_images(
         &self,
-        method: &'static str,
+        verb: Verb,
         path: String,
         body: Value,
         _: Value,
     ) -> BoxFuture<'_, std::result::Result<Value, Refusal>> {
-        self.call(method, format!("{path} with its images"), body)
+        self.call(verb, format!("{path} with its images"), body)
     }
 
     /// Here a record is a map of aliases to names, and all of them are lacking.
@@ -278,7 +274,7 @@ async fn volumes_return_before_the_workloads_that_use_them() {
     let (shelf, empty) = (Shelf::new().await, Fake::empty());
     shelf.back_up(&Fake::shop(), 0, None).await;
     shelf.restore(&empty, &Selection::Namespace("shop".into())).await.unwrap();
-    let expected = "POST Secret, POST PersistentVolumeClaim, write 0=1, write 2=2, finish, \
+    let expected = "Create Secret, POST PersistentVolumeClaim, write 0=1, write 2=2, finish, \
                     GET PersistentVolumeClaim/db-0, PATCH PersistentVolumeClaim/db-0, adopt www=hello, \
                     POST StatefulSet";
     assert_eq!(empty.log.take().join(", "), expected);
@@ -296,7 +292,7 @@ async fn images_outlast_retention_and_return_before_their_workloads() {
     }
     assert!(shelf.problems().await.is_empty());
     shelf.restore(&empty, &Selection::All).await.unwrap();
-    assert_eq!(empty.log.take(), ["layers of web:1", "POST StatefulSet"]);
+    assert_eq!(empty.log.take(), ["layers of web:1", "Create StatefulSet"]);
     assert!(shelf.restore(&shop, &Selection::All).await.unwrap().is_empty(), "an image that is there stays");
 }
 
@@ -309,7 +305,7 @@ async fn a_changed_object_is_replaced_and_a_volume_with_data_is_kept() {
     let lines = shelf.restore(&shop, &Selection::All).await.unwrap();
     assert_eq!(lines[0], "replace Secret shop/login (data.password)");
     assert!(lines.len() == 3 && lines[1..].iter().all(|line| line.starts_with("keep")), "{lines:?}");
-    assert_eq!(shop.log.take(), ["PUT Secret/login?dryRun=All", "PUT Secret/login"]);
+    assert_eq!(shop.log.take(), ["Replace Secret/login?dryRun=All", "Replace Secret/login"]);
 }
 
 #[tokio::test]

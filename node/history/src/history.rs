@@ -6,8 +6,9 @@ use std::sync::Arc;
 use skein_claims::Emptying;
 use skein_crdt_state::{ClusterId, EpochId, Keyring, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
+use skein_model::session::is_recorded;
 
-use crate::kinds::{NAMESPACE, Name, is_derived, is_recorded};
+use crate::kinds::{NAMESPACE, Name, is_derived};
 use crate::operation::{self, Operation};
 use crate::trash::{Content, Entry, Horizon, Time, Trash, Values, emptying, latest_epoch, replaced};
 use crate::{Cut, Object, Policy};

@@ -13,13 +13,6 @@ pub(crate) const SECRET: &str = "Secret";
 pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
 pub(crate) const IMAGE_TAGS: &str = "skein-images";
 
-/// Whether people's writes of a kind enter the history. The others describe a moment, or are skein's own.
-#[must_use]
-pub fn is_recorded(kind: &Kind) -> bool {
-    let name = kind.as_str().split('.').next();
-    !matches!(name, Some("Event" | "Lease" | "Release" | "SoonerEnd" | "StrictAccount" | "TerminatingPod" | "Token"))
-}
-
 /// Whether an object is keyed under a workload or a claim, from which it is derived.
 pub(crate) fn is_derived(key: &ObjectKey) -> bool {
     key.owner().is_some_and(|owner| owner.kind().as_str() != NAMESPACE)

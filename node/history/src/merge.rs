@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::Scalar;
+use skein_model::session::id_of;
 
 use crate::object::{Object, Write, is_element, is_same};
 use crate::operation::Operation;
 use crate::report::{About, Item, Rights, is_listed, show};
-use crate::session::id_of;
 use crate::{Cut, History};
 
 /// How long after a cut's end an event still belongs to it, in milliseconds.

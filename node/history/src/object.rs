@@ -12,9 +12,9 @@ use skein_crdt_state::store::DELETION_NOTE;
 use skein_crdt_state::{Hlc, LeafPath, Message, ObjectKey, Operation, Scalar, WriteId, path};
 use skein_gossip::NodeId;
 use skein_model::custom::{self, BODY};
+use skein_model::session::Session;
 
 use crate::kinds::Name;
-use crate::session::Session;
 use crate::trash::{Content, Values};
 
 /// The note with the reason of an automatic rollback.

@@ -6,11 +6,11 @@ use skein_crdt_state::object::FieldEdit;
 use skein_crdt_state::{ClusterId, Hlc, LeafPath, ObjectKey};
 use skein_gossip::NodeId;
 use skein_model::custom::DEFINITION_KIND;
+use skein_model::session::id_of;
 
 use crate::consequences::{Finalized, scale_down_of};
 use crate::kinds::{Name, is_derived};
 use crate::object::{Object, Write, is_same, is_shown};
-use crate::session::id_of;
 
 /// The longest chain of owners that a deletion is followed along.
 const MAX_OWNERS: usize = 16;

@@ -14,6 +14,7 @@ pub mod home;
 mod login;
 mod pool;
 mod reply;
+mod report;
 mod request;
 mod server;
 #[cfg(test)]
@@ -22,3 +23,4 @@ mod tls;
 mod worker;
 
 pub use controller::{Controller, Desired, Ports, Problem};
+pub use report::Report;

@@ -19,6 +19,7 @@ pub mod release;
 pub mod rendered;
 pub mod request;
 pub mod runtime;
+pub mod session;
 pub mod sites;
 pub mod slot;
 pub mod state_limit;

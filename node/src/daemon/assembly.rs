@@ -2,52 +2,54 @@
 
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use skein_api as api;
 use skein_api::metrics::Metrics;
 use skein_api::remote_logs::LogServer;
-use skein_api::streams::node_side::SessionServer;
+use skein_api::sessions::node_side::SessionServer;
+use skein_api::table::Table;
+use skein_backup_jobs::Backups;
 use skein_core::node::{Input, Node, NodeConfig};
 use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{ClusterId, MergeCache};
 use skein_gossip::{Keypair, NodeId};
+use skein_handle::Handle;
+use skein_handle::account_tokens::AccountTokens;
+use skein_handle::addresses::{AddressBook, LocalAddresses};
+use skein_handle::clock::Clock;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::network::Wanted;
+use skein_inspect::Inspector;
+use skein_members::keys::{Access, KeyManager};
+use skein_members::{Members, Rotations};
 use skein_model::release::{Feature, Features, SUPPORTED_RELEASE};
 use skein_model::sites::{ROAMS_LABEL, SITE_LABEL};
 use skein_net::{NetEvent, NetHandle};
 use skein_pki::ServerIdentity;
-use skein_pki::epochs::KeyRotation;
 use skein_pki::seal::Seal;
 use skein_runtime::meter::Meter;
 use skein_runtime::{self as runtime, LinkRequest, RuntimeConfig, RuntimeHandle, RuntimeKind};
+use skein_storage::Storage;
+use skein_undo::UndoService;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use super::account_tokens::AccountTokens;
-use super::addresses::LocalAddresses;
-use super::admission::AdmissionService;
 use super::backend::Daemon;
-use super::background::{follow_addresses, remember, revoke_guessed};
-use super::backups::{self, Backups};
-use super::clock::Clock;
-use super::core_task::{Access, Shell};
+use super::background::{follow_addresses, remember};
+use super::core_task::{self, Shell};
 use super::enter::Entry;
-use super::events::{Streams, forward};
-use super::identity::{AddressBook, ClusterFile, IdentityError};
-use super::keys::KeyManager;
-use super::network::Network;
+use super::events::forward;
+use super::features::{self, States};
+use super::identity::{self, ClusterFile, IdentityError};
+use super::network::{self, Network};
 use super::outbound::Outbound;
 use super::stopping::{self, Signals, Stop};
-use super::{
-    DaemonConfig, DaemonError, autoscaling, checkup, claims, copies, core_task, devices, identity, images, ingress,
-    lan_names, machine, network, notify, public,
-};
-use crate::core_handle::CoreHandle;
+use super::{DaemonConfig, DaemonError, autoscaling, copies, devices, ingress, lan_names, machine, public};
 use crate::disk::{Disk, Rows, Written};
-use crate::joining::host::Host;
 
 /// How long a leader serves before leadership rotates.
 const TENURE: Duration = Duration::from_secs(600);
@@ -76,11 +78,12 @@ struct Running {
     handle: CoreHandle,
     net: NetHandle,
     runtime: RuntimeHandle,
+    found_no_engine: bool,
     /// `None`: this machine keeps no copies of replicated volumes.
     volumes: Option<skein_volumes::Host>,
     copy_orders: watch::Sender<copies::Orders>,
-    network_plan: watch::Receiver<network::Wanted>,
-    proxy_report: watch::Sender<Arc<ingress::Report>>,
+    network_plan: watch::Receiver<Wanted>,
+    proxy_report: watch::Sender<Arc<skein_ingress::Report>>,
     key_manager: Arc<KeyManager>,
     tokens: Arc<AccountTokens>,
     book: Arc<Mutex<AddressBook>>,
@@ -91,9 +94,6 @@ struct Running {
     network_task: Option<JoinHandle<()>>,
 }
 
-/// The key rotations that the core knows of.
-type Rotations = watch::Receiver<Option<Vec<KeyRotation>>>;
-
 /// Starts all parts, serves until the daemon is told to stop, and shuts them down.
 pub(super) async fn assemble(
     mut config: DaemonConfig,
@@ -103,12 +103,8 @@ pub(super) async fn assemble(
 ) -> Result<(), DaemonError> {
     let name = startup.entry.file.name.clone();
     let (running, rotations) = Box::pin(start_core(&config, startup)).await?;
-    let opened = Arc::new(OnceLock::new());
-    let (daemon, mut tasks) = start_services(&mut config, &running, rotations, events, &opened);
-    tasks.spawn(notify::run(daemon.clone(), opened.clone()));
-    let result = match start_api(&config, running.key_manager.identity(), daemon, running.metrics.clone(), &opened)
-        .await
-    {
+    let (node, table, tasks) = start_services(&mut config, &running, rotations, events);
+    let result = match start_api(&config, &node, table).await {
         Ok(api) => {
             info!(peers = %config.listen, api = %api.address(), runtime = running.runtime.description(), %name, "skein is up");
             let signalled = running.stop.run_until_cancelled(signals.receive()).await;
@@ -129,7 +125,7 @@ pub(super) async fn assemble(
 async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running, Rotations), DaemonError> {
     let Startup { keys, seal, entry, database, rows, access, net, stop } = startup;
     let (me, clock) = (keys.node_id(), Clock::start());
-    let addresses = LocalAddresses::of(config);
+    let addresses = local_addresses(config);
     let node_config = node_config(config, &keys, &entry, &addresses)?;
     let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
     let (mut node, metrics) = load_node(node_config, &entry.file, clock, &database, rows)?;
@@ -139,8 +135,8 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let (links, links_asked) = mpsc::channel(network::LINKS_WAITING);
     let tokens = Arc::new(AccountTokens::new(key_manager.identity()));
     let (runtime, runtime_task) = start_runtime(config, runtime_kind, &entry, &keys, &tokens, links, &handle).await?;
-    note_runtime(config, &entry.file, runtime.kind())?;
-    let (wants_network, wanted) = watch::channel(network::Wanted::default());
+    let found_no_engine = note_runtime(config, &entry.file, runtime.kind())?;
+    let (wants_network, wanted) = watch::channel(Wanted::default());
     let (proxy_report, stopping) = (watch::Sender::default(), watch::Sender::default());
     let parts = network::Parts {
         core: handle.clone(),
@@ -182,6 +178,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         handle,
         net,
         runtime,
+        found_no_engine,
         volumes,
         copy_orders,
         network_plan: wanted,
@@ -219,97 +216,88 @@ fn load_node(
     Ok((node, metrics))
 }
 
-/// Builds the API's backend and spawns the background tasks. They have nothing to finish, so shutdown aborts them.
+/// Builds the API's state, and the handle that features get.
+fn connect(config: &DaemonConfig, running: &Running) -> (Arc<Daemon>, Arc<Handle>) {
+    let Running { me, cluster, .. } = *running;
+    let Running { metrics, handle, net, runtime, key_manager, stop, .. } = running;
+    let daemon = Arc::new(Daemon {
+        me,
+        core: handle.clone(),
+        net: net.clone(),
+        runtime: runtime.clone(),
+        sessions: Arc::new(SessionServer::new(Arc::new(runtime.clone()), stop.clone())),
+        meter: Meter::new(runtime.clone()),
+        outbound: Outbound::default(),
+        has_state: AtomicBool::default(),
+    });
+    let addresses = running.addresses.clone();
+    let url = Box::new(move || addresses.api().first().map(|at| format!("https://{at}")).unwrap_or_default());
+    let api = api::shell::Shell::new(daemon.clone(), metrics.clone(), key_manager.identity(), cluster.to_string(), url);
+    let node = Handle {
+        me,
+        cluster,
+        data_dir: config.data_dir.clone(),
+        core: handle.clone(),
+        net: net.clone(),
+        api: Arc::new(api),
+        runtime: runtime.clone(),
+        volumes: running.volumes.clone(),
+        network: running.network_plan.clone(),
+        account_tokens: running.tokens.clone(),
+        stop: stop.clone(),
+    };
+    (daemon, Arc::new(node))
+}
+
+/// Starts the features and the background tasks. They have nothing to finish, so shutdown aborts them.
 fn start_services(
     config: &mut DaemonConfig,
     running: &Running,
     rotations: Rotations,
     events: mpsc::Receiver<NetEvent>,
-    opened: &Arc<OnceLock<Arc<api::shell::Shell>>>,
-) -> (Arc<Daemon>, JoinSet<()>) {
-    let Running { me, cluster, clock, .. } = *running;
-    let Running { addresses, metrics, handle, net, runtime, key_manager, book, stop, .. } = running;
+) -> (Arc<Handle>, Table, JoinSet<()>) {
+    let (daemon, node) = connect(config, running);
     let mut tasks = JoinSet::new();
-    tasks.spawn(key_manager.clone().run(rotations));
-    let sessions = Arc::new(SessionServer::new(Arc::new(runtime.clone()), stop.clone()));
-    let (host, guessed) = Host::new(me, cluster, metrics.clone());
-    tasks.spawn(revoke_guessed(guessed, handle.clone()));
-    let (backup_jobs, jobs) = mpsc::channel(backups::MAX_JOBS);
-    let images = images::open(&config.data_dir, cluster, handle, runtime, opened);
-    tasks.spawn(images.clone().run());
-    let daemon = Arc::new_cyclic(|this| Daemon {
-        this: this.clone(),
-        account_tokens: running.tokens.clone(),
-        claims: claims::Claims::new(&config.data_dir),
-        graphs: super::graphs::Recorder::default(),
-        images: images.clone(),
-        core: handle.clone(),
-        net: net.clone(),
-        runtime: runtime.clone(),
-        sessions: sessions.clone(),
-        volumes: running.volumes.clone(),
-        meter: Meter::new(runtime.clone()),
-        key_manager: key_manager.clone(),
-        me,
-        cluster,
-        addresses: addresses.clone(),
-        stop: stop.clone(),
-        host: host.clone(),
-        backup_jobs,
+    let images = skein_registry::cluster::open(&node);
+    let storage = Storage::new(node.clone());
+    let machine = skein_inspect::Machine {
+        port: config.listen.port(),
+        found_no_engine: running.found_no_engine,
+        damaged_states: crate::disk::damaged_folders,
         proxy: running.proxy_report.subscribe(),
-        drills: super::drill::Drills::new(handle, &images, &running.network_plan, config.listen.port()),
-        outbound: Outbound::default(),
-        has_state: AtomicBool::default(),
-    });
-    runtime.gate_starts(Arc::new(claims::snapshots::Gate(Arc::downgrade(&daemon))));
-    let admission = AdmissionService {
-        cluster,
-        core: handle.clone(),
-        key_manager: key_manager.clone(),
-        me,
-        addresses: addresses.clone(),
-        book: book.clone(),
-        metrics: metrics.clone(),
-        log_throttle: Arc::default(),
-        clock,
-        host,
-        api: opened.clone(),
     };
-    let backups = Backups::new(daemon.clone(), opened.clone(), config.data_dir.clone());
-    // Taken, so that the backup's secret is forgotten after the restore.
-    tasks.spawn(backups.clone().run(jobs, config.restore.take()));
-    let logs = Arc::new(LogServer::new(daemon.clone()));
-    let bridge = network::Bridge::start(&mut tasks, handle, net, &running.network_plan);
-    let streams =
-        Streams { logs, sessions, daemon: daemon.clone(), key_manager: key_manager.clone(), backups, bridge, images };
-    tasks.spawn(forward(events, handle.clone(), admission, streams, book.clone()));
-    start_followers(&mut tasks, config, running, &daemon, opened);
-    (daemon, tasks)
+    let states = States {
+        backups: Backups::new(node.clone(), images.clone(), storage.clone(), config.restore.take()),
+        inspector: Inspector::new(node.clone(), machine, images.clone(), storage.clone()),
+        members: Members::new(node.clone(), running.key_manager.clone(), rotations, running.addresses.clone()),
+        undo: UndoService::new(node.clone(), storage.clone(), images.clone()),
+        logs: LogServer::new(daemon.clone()),
+        bridge: network::Bridge::start(&mut tasks, &node.core, &node.net, &node.network),
+        images,
+        storage,
+        daemon,
+    };
+    let admission = states.members.admission(running.book.clone(), running.clock);
+    let (table, streams) = features::all().start(Arc::new(states), &mut tasks);
+    tasks.spawn(forward(events, node.core.clone(), admission, streams, running.book.clone()));
+    start_followers(&mut tasks, config, running, &node);
+    (node, table, tasks)
 }
 
-/// Spawns the tasks that follow the cluster's state or this machine's, and take no requests from peers.
-fn start_followers(
-    tasks: &mut JoinSet<()>,
-    config: &DaemonConfig,
-    running: &Running,
-    daemon: &Arc<Daemon>,
-    opened: &Arc<OnceLock<Arc<api::shell::Shell>>>,
-) {
+/// Spawns the tasks that connect the core to this machine, and take no requests.
+fn start_followers(tasks: &mut JoinSet<()>, config: &DaemonConfig, running: &Running, node: &Arc<Handle>) {
     let Running { addresses, handle, book, .. } = running;
-    let proxy = ingress::Proxy { daemon: daemon.clone(), api: opened.clone(), report: running.proxy_report.clone() };
+    let proxy = ingress::Proxy { handle: node.clone(), report: running.proxy_report.clone() };
     tasks.spawn(proxy.run(running.network_plan.clone()));
-    tasks.spawn(lan_names::run(handle.clone(), book.clone(), daemon.proxy.clone()));
+    tasks.spawn(lan_names::run(handle.clone(), book.clone(), running.proxy_report.subscribe()));
     tasks.spawn(remember(config.data_dir.clone(), handle.clone(), book.clone()));
     tasks.spawn(follow_addresses(addresses.clone(), handle.clone()));
-    tasks.spawn(claims::run(daemon.clone()));
-    tasks.spawn(super::graphs::run(daemon.clone()));
     tasks.spawn(devices::run(config.devices.clone(), handle.clone()));
     if let Some(host) = running.volumes.clone() {
         tasks.spawn(copies::Copies::new(host, running.cluster, handle.clone()).run(running.copy_orders.clone()));
     }
-    tasks.spawn(checkup::run(daemon.clone(), config.data_dir.clone(), running.network_plan.clone()));
-    tasks.spawn(super::fitness::run(daemon.clone(), config.data_dir.clone(), running.network_plan.clone()));
-    tasks.spawn(autoscaling::run(daemon.clone()));
+    tasks.spawn(super::fitness::run(node.clone(), config.data_dir.clone(), running.network_plan.clone()));
+    tasks.spawn(autoscaling::run(node.clone()));
 }
 
 async fn shut_down(running: Running, mut tasks: JoinSet<()>, what: Stop) {
@@ -331,25 +319,15 @@ async fn shut_down(running: Running, mut tasks: JoinSet<()>, what: Stop) {
     net.shutdown().await;
 }
 
-/// Starts the API over this daemon.
-async fn start_api(
-    config: &DaemonConfig,
-    identity: Arc<ServerIdentity>,
-    daemon: Arc<Daemon>,
-    metrics: Arc<Metrics>,
-    opened: &OnceLock<Arc<api::shell::Shell>>,
-) -> Result<api::server::Server, DaemonError> {
-    let cluster = daemon.cluster.to_string();
-    let addresses = daemon.addresses.clone();
-    let url = move || addresses.api().first().map(|at| format!("https://{at}")).unwrap_or_default();
-    let (core, net) = (daemon.core.clone(), daemon.net.clone());
-    let shell = Arc::new(api::shell::Shell::new(daemon, metrics, identity, cluster, Box::new(url)));
-    // The admission service needs the API to issue credentials to clients with a token.
-    let _ = opened.set(shell.clone());
-    if public::apply(&core, &net, &shell).await.is_ok() {
-        tokio::spawn(public::follow(core, net, shell.clone()));
+async fn start_api(config: &DaemonConfig, node: &Handle, table: Table) -> Result<api::server::Server, DaemonError> {
+    if public::apply(&node.core, &node.net, &node.api).await.is_ok() {
+        tokio::spawn(public::follow(node.core.clone(), node.net.clone(), node.api.clone()));
     }
-    Ok(api::server::listen(shell, config.api, &config.data_dir).await?)
+    Ok(api::server::listen(node.api.clone(), table, config.api, &config.data_dir).await?)
+}
+
+fn local_addresses(config: &DaemonConfig) -> LocalAddresses {
+    LocalAddresses::new(config.listen, config.api, config.advertise.clone())
 }
 
 fn node_config(
@@ -362,7 +340,7 @@ fn node_config(
     let (peer_addresses, api) = (addresses.peers(), addresses.api());
     let name = entry.file.name.clone();
     let mut labels = machine::labels(&name);
-    labels.extend(super::shares::labels());
+    labels.extend(skein_inspect::shares::labels());
     labels.extend(config.site.clone().map(|site| (SITE_LABEL.to_owned(), site)));
     labels.extend(config.roams.map(|roams| (ROAMS_LABEL.to_owned(), roams.to_string())));
     Ok(NodeConfig {
@@ -401,8 +379,8 @@ fn start_disk(
     Ok((Disk::start(dir, database, move |result| drop(sender.send(result)))?, results))
 }
 
-/// Records the container runtime, so that the next start uses the same one.
-fn note_runtime(config: &DaemonConfig, file: &ClusterFile, kind: &str) -> Result<(), IdentityError> {
+/// Records the container runtime, so that the next start uses the same one. Returns whether it stands in for an engine.
+fn note_runtime(config: &DaemonConfig, file: &ClusterFile, kind: &str) -> Result<bool, IdentityError> {
     let is_unasked = config.runtime == RuntimeKind::Auto && kind == "process";
     let found_no_engine = is_unasked && (file.found_no_engine || file.runtime.is_none());
     if found_no_engine {
@@ -412,7 +390,10 @@ fn note_runtime(config: &DaemonConfig, file: &ClusterFile, kind: &str) -> Result
         );
     }
     let noted = ClusterFile { runtime: Some(kind.to_owned()), found_no_engine, ..file.clone() };
-    if noted == *file { Ok(()) } else { noted.store(&config.data_dir) }
+    if noted != *file {
+        noted.store(&config.data_dir)?;
+    }
+    Ok(found_no_engine)
 }
 
 async fn start_runtime(
@@ -453,7 +434,7 @@ fn key_manager(
     net: &NetHandle,
     access: &Access,
 ) -> Result<Arc<KeyManager>, DaemonError> {
-    let own = LocalAddresses::of(config).api().into_iter().map(|address| address.ip());
+    let own = local_addresses(config).api().into_iter().map(|address| address.ip());
     let identity = Arc::new(ServerIdentity::new(entry.epochs.clone(), [entry.file.name.clone()], own)?);
     let (dir, core, net, access) = (config.data_dir.clone(), core.clone(), net.clone(), access.clone());
     Ok(Arc::new(KeyManager::new(dir, seal, entry.cluster, me, identity, core, net, access)))

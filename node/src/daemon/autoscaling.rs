@@ -4,20 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_api::usage;
-
-use super::backend::Daemon;
+use skein_handle::Handle;
 
 /// The metrics polling interval, as in Kubernetes.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Runs until the daemon stops. Polls only if there is an autoscaler.
-pub(super) async fn run(daemon: Arc<Daemon>) {
+pub(super) async fn run(handle: Arc<Handle>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Ok(nodes) = daemon.core.query(|node, now| node.nodes_to_measure(now)).await else { return };
+        let Ok(nodes) = handle.core.query(|node, now| node.nodes_to_measure(now)).await else { return };
         let Some(nodes) = nodes else { continue };
-        let uses = usage::by_pod(&*daemon, nodes).await;
-        if daemon.core.query(move |node, now| node.autoscale(now, &uses)).await.is_err() {
+        let uses = usage::by_pod(&*handle.api.backend, nodes).await;
+        if handle.core.query(move |node, now| node.autoscale(now, &uses)).await.is_err() {
             return;
         }
     }

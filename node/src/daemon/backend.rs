@@ -2,29 +2,24 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use skein_api::backend::{
-    AdminError, ApiRef, Backend, Known, LeaderInfo, LogError, LogRequest, LogSource, LogStream, NodeUsage, Overview,
-    PeerInfo, PeerStream, ProjectedChange, Removal, Rendered, Rotated, Stopped, TokenInfo, TokenOptions, UsageSource,
+    ApiRef, Backend, Known, LogError, LogRequest, LogSource, LogStream, NodeUsage, PeerStream, ProjectedChange,
+    Rendered, Stopped, UsageSource,
 };
-use skein_api::invitation::InvitationStatus;
 use skein_api::managers::authored;
 use skein_api::metrics::Metrics;
-use skein_api::shell::Shell;
+use skein_api::sessions::node_side::SessionServer;
 use skein_api::stream_kind::{Requested, StreamKind};
-use skein_api::streams::node_side::SessionServer;
-use skein_api::usage::graphs::{Graphs, Subject};
-use skein_core::node::Node;
-use skein_crdt_state::{ClusterId, Edit, Kind, ObjectKey};
-use skein_gossip::{NodeId, Now};
+use skein_crdt_state::{Edit, Kind, ObjectKey};
+use skein_gossip::NodeId;
+use skein_handle::core_handle::CoreHandle;
 use skein_model::consistency::AccountConsistency;
 use skein_model::custom::Stored;
-use skein_model::devices::Listed;
 use skein_model::release::{Feature, Features};
 use skein_model::state_limit::StateFull;
 use skein_model::{conflicts, request as core};
@@ -33,60 +28,25 @@ use skein_netplan::address;
 use skein_netplan::endpoints::NameIn;
 use skein_runtime::meter::Meter;
 use skein_runtime::{LogOptions, RuntimeHandle};
-use skein_status::drill::Forecast;
-use tokio::io::DuplexStream;
-use tokio::sync::{broadcast, mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::broadcast;
 
-use super::addresses::LocalAddresses;
-use super::ingress;
-use super::keys::KeyManager;
 use super::outbound::Outbound;
-use super::why::why;
-use crate::core_handle::CoreHandle;
-use crate::joining::host::Host;
+use fields::edits;
 
 mod fields;
-mod membership;
 mod metrics;
-mod overview;
-mod peers;
-mod places;
-
-use fields::edits;
-#[cfg(test)]
-pub(super) use membership::{NamedMember, find_member};
-pub(super) use peers::{addresses_of, reported_addresses, status_of, token_peers};
-use peers::{leader, peers};
 
 /// The buffer size per direction of a session with a local pod.
 const SESSION_PIPE_BYTES: usize = 16 << 10;
 
 /// The daemon, as the API sees it.
 pub(crate) struct Daemon {
-    pub(crate) this: std::sync::Weak<Daemon>,
-    pub(crate) account_tokens: Arc<super::account_tokens::AccountTokens>,
-    pub(crate) claims: super::claims::Claims,
-    pub(crate) graphs: super::graphs::Recorder,
+    pub(crate) me: NodeId,
     pub(crate) core: CoreHandle,
     pub(crate) net: NetHandle,
     pub(crate) runtime: RuntimeHandle,
-    /// `None`: this machine keeps no copies of replicated volumes.
-    pub(crate) volumes: Option<skein_volumes::Host>,
-    pub(crate) images: Arc<skein_images::Images>,
     pub(crate) sessions: Arc<SessionServer>,
     pub(crate) meter: Meter<RuntimeHandle>,
-    pub(crate) key_manager: Arc<KeyManager>,
-    pub(crate) me: NodeId,
-    pub(crate) cluster: ClusterId,
-    pub(crate) addresses: LocalAddresses,
-    pub(crate) stop: CancellationToken,
-    pub(crate) host: Arc<Host>,
-    /// Takes this node's own requests about backups.
-    pub(crate) backup_jobs: mpsc::Sender<DuplexStream>,
-    /// How the Ingress proxy does.
-    pub(crate) proxy: watch::Receiver<Arc<ingress::Report>>,
-    pub(crate) drills: Arc<super::drill::Drills>,
     /// Open streams to peers.
     pub(crate) outbound: Outbound,
     /// Whether the node has its cluster's state. Never reset.
@@ -128,12 +88,12 @@ impl Backend for Daemon {
     }
 
     fn get(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Arc<Rendered>>, Stopped>> {
-        self.ask(move |node, _| node.projection().get(&object).map(Rendered::detached)).boxed()
+        self.core.query(move |node, _| node.projection().get(&object).map(Rendered::detached)).boxed()
     }
 
     fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>> {
         async move {
-            let found = self.ask(move |node, _| {
+            let found = self.core.query(move |node, _| {
                 let rendered = node.projection().get(&object)?.detached();
                 let stored = rendered.key.as_ref().and_then(|key| node.store().object(key)).cloned();
                 Some((rendered, stored))
@@ -148,43 +108,43 @@ impl Backend for Daemon {
     }
 
     fn custom(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<(Arc<Rendered>, Stored)>, Stopped>> {
-        self.ask(move |node, _| {
-            let rendered = node.projection().get(&object)?.clone();
-            let stored = Stored::of(node.store(), node.store().object(rendered.key.as_ref()?)?);
-            Some((rendered, stored))
-        })
-        .boxed()
+        self.core
+            .query(move |node, _| {
+                let rendered = node.projection().get(&object)?.clone();
+                let stored = Stored::of(node.store(), node.store().object(rendered.key.as_ref()?)?);
+                Some((rendered, stored))
+            })
+            .boxed()
     }
 
     fn consistency(&self, namespace: String, name: String) -> BoxFuture<'_, Result<AccountConsistency, Stopped>> {
-        self.ask(move |node, now| node.account_consistency(now, &namespace, &name)).boxed()
+        self.core.query(move |node, now| node.account_consistency(now, &namespace, &name)).boxed()
     }
 
     fn unsettled(&self) -> BoxFuture<'_, Result<Vec<Stored>, Stopped>> {
-        self.ask(|node, _| node.unsettled()).boxed()
-    }
-
-    fn history(&self) -> BoxFuture<'_, Result<Option<skein_api::backend::Past>, Stopped>> {
-        self.ask(|node, now| Some((node.history(now), peers::with_trash(node)))).boxed()
+        self.core.query(|node, _| node.unsettled()).boxed()
     }
 
     fn next_key(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<ObjectKey>, Stopped>> {
-        self.ask(move |node, _| fields::next_key(node, &object)).boxed()
+        self.core.query(move |node, _| fields::next_key(node, &object)).boxed()
     }
 
     fn next_uid(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<String>, Stopped>> {
-        self.ask(move |node, _| Some(fields::next_key(node, &object)?.uid(&node.store().cluster()).to_string())).boxed()
+        self.core
+            .query(move |node, _| Some(fields::next_key(node, &object)?.uid(&node.store().cluster()).to_string()))
+            .boxed()
     }
 
     fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
-        self.ask(|node, _| node.outdated_members()).boxed()
+        self.core.query(|node, _| node.outdated_members()).boxed()
     }
 
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {
-        self.ask(move |node, _| {
-            node.projection().list(&kind, namespace.as_deref()).map(|(_, rendered)| rendered.detached()).collect()
-        })
-        .boxed()
+        self.core
+            .query(move |node, _| {
+                node.projection().list(&kind, namespace.as_deref()).map(|(_, rendered)| rendered.detached()).collect()
+            })
+            .boxed()
     }
 
     fn list_after(
@@ -194,25 +154,28 @@ impl Backend for Daemon {
         after: NameIn,
         count: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {
-        self.ask(move |node, _| {
-            let rest = node.projection().list_after(&kind, namespace.as_deref(), after);
-            rest.take(count).map(|(_, rendered)| rendered.detached()).collect()
-        })
-        .boxed()
+        self.core
+            .query(move |node, _| {
+                let rest = node.projection().list_after(&kind, namespace.as_deref(), after);
+                rest.take(count).map(|(_, rendered)| rendered.detached()).collect()
+            })
+            .boxed()
     }
 
     fn count(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<usize, Stopped>> {
-        self.ask(move |node, _| node.projection().list(&kind, namespace.as_deref()).count()).boxed()
+        self.core.query(move |node, _| node.projection().list(&kind, namespace.as_deref()).count()).boxed()
     }
 
     fn contested(&self, kind: Kind, below: &'static str) -> BoxFuture<'_, Result<Vec<ApiRef>, Stopped>> {
-        self.ask(move |node, _| {
-            let object = |rendered: &Rendered| node.store().object(rendered.key.as_ref()?);
-            let is_contested = |rendered| object(rendered).is_some_and(|object| conflicts::is_contested(object, below));
-            let all = node.projection().list(&kind, None);
-            all.filter(|(_, rendered)| is_contested(rendered)).map(|(name, _)| name.clone()).collect()
-        })
-        .boxed()
+        self.core
+            .query(move |node, _| {
+                let object = |rendered: &Rendered| node.store().object(rendered.key.as_ref()?);
+                let is_contested =
+                    |rendered| object(rendered).is_some_and(|object| conflicts::is_contested(object, below));
+                let all = node.projection().list(&kind, None);
+                all.filter(|(_, rendered)| is_contested(rendered)).map(|(name, _)| name.clone()).collect()
+            })
+            .boxed()
     }
 
     fn edits(
@@ -222,7 +185,7 @@ impl Backend for Daemon {
         old: Value,
         new: Value,
     ) -> BoxFuture<'_, Result<Result<Vec<Edit>, String>, Stopped>> {
-        self.ask(move |node, _| edits(node, key.as_ref(), &kind, &old, &new)).boxed()
+        self.core.query(move |node, _| edits(node, key.as_ref(), &kind, &old, &new)).boxed()
     }
 
     fn give_address(
@@ -231,19 +194,20 @@ impl Backend for Daemon {
         before: Option<Arc<Value>>,
         mut service: Value,
     ) -> BoxFuture<'_, Result<Result<Value, Vec<address::Refusal>>, Stopped>> {
-        self.ask(move |node, _| {
-            let name = (&*name.namespace, &*name.name);
-            let refusals = node.give_address(name, before.as_deref(), &mut service);
-            if refusals.is_empty() { Ok(service) } else { Err(refusals) }
-        })
-        .boxed()
+        self.core
+            .query(move |node, _| {
+                let name = (&*name.namespace, &*name.name);
+                let refusals = node.give_address(name, before.as_deref(), &mut service);
+                if refusals.is_empty() { Ok(service) } else { Err(refusals) }
+            })
+            .boxed()
     }
 
     fn write(
         &self,
         request: core::WriteRequest,
     ) -> BoxFuture<'_, Result<Result<core::WriteReply, core::WriteError>, Stopped>> {
-        async move { self.core.write(request).await.map_err(|_| Stopped) }.boxed()
+        self.core.write(request).boxed()
     }
 
     fn admit_size<'a>(&'a self, op: &'a core::WriteOp) -> BoxFuture<'a, Result<Result<(), StateFull>, Stopped>> {
@@ -251,7 +215,7 @@ impl Backend for Daemon {
             return std::future::ready(Ok(Ok(()))).boxed();
         }
         let op = op.clone();
-        self.ask(move |node, _| node.state_size().map_or(Ok(()), |size| size.admit(node.store(), &op))).boxed()
+        self.core.query(move |node, _| node.state_size().map_or(Ok(()), |size| size.admit(node.store(), &op))).boxed()
     }
 
     fn changes(&self) -> broadcast::Receiver<Arc<Vec<ProjectedChange>>> {
@@ -273,110 +237,18 @@ impl Backend for Daemon {
         .boxed()
     }
 
-    fn create_token(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>> {
-        async move { Ok(self.mint(&ask).await?.to_string()) }.boxed()
-    }
-
-    fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, AdminError>> {
-        self.list_tokens().boxed()
-    }
-
-    fn revoke_token(&self, id: String) -> BoxFuture<'_, Result<String, AdminError>> {
-        async move { self.revoke(&id).await }.boxed()
-    }
-
-    fn invite(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>> {
-        async move { self.open_invitation(&ask).await }.boxed()
-    }
-
-    fn invitation(&self, number: u8) -> BoxFuture<'_, Result<Option<InvitationStatus>, AdminError>> {
-        std::future::ready(Ok(self.host.standing(number))).boxed()
-    }
-
-    fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>> {
-        let refused = self.net.refused();
-        async move { self.ask(move |node, _| peers(node, &refused)).await.map_err(stopped) }.boxed()
-    }
-
-    fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>> {
-        async move { self.ask(|node, now| leader(node, now)).await.map_err(stopped) }.boxed()
-    }
-
-    fn devices(&self) -> BoxFuture<'_, Result<Vec<(String, Listed)>, Stopped>> {
-        self.ask(|node, _| node.devices()).boxed()
-    }
-
-    fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {
-        let (proxy, core) = (self.proxy.borrow().clone(), self.core.clone());
-        self.ask(move |node, now| overview::of(node, now, &proxy, core.custom_kinds(node))).boxed()
-    }
-
-    fn notify(&self, shell: Arc<Shell>, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
-        super::notify::answer(self, shell, request).boxed()
-    }
-
-    fn forecasts(&self, is_brief: bool) -> BoxFuture<'_, Result<Vec<Forecast>, AdminError>> {
-        super::drill::forecasts(self, is_brief).map(|all| all.map_err(|error| AdminError(error.to_string()))).boxed()
-    }
-
-    fn drill(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Value, AdminError>> {
-        async move { super::drill::lead(self, &request).await.map_err(|error| AdminError(error.to_string())) }.boxed()
-    }
-
     fn port_warnings(&self, name: ApiRef, object: Value) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
-        self.ask(move |node, _| super::checkup::port_warnings(node, &name, &object)).boxed()
-    }
-
-    fn images(&self) -> Option<Arc<skein_images::Images>> {
-        Some(self.images.clone())
-    }
-
-    fn claim_data(&self) -> Option<Arc<dyn skein_api::claim_data::ClaimData>> {
-        Some(self.this.upgrade()?)
-    }
-
-    fn sync(&self, limit: Duration) -> BoxFuture<'_, Result<Vec<skein_api::sync::MemberSync>, AdminError>> {
-        async move { self.sync_members(limit).await.map_err(stopped) }.boxed()
-    }
-
-    fn graphs(&self, subject: Subject) -> BoxFuture<'_, Result<Graphs, AdminError>> {
-        async move { self.graphs_of(subject).await.map_err(|error| AdminError(error.to_string())) }.boxed()
+        self.core.query(move |node, _| skein_inspect::checkup::port_warnings(node, &name, &object)).boxed()
     }
 
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {
-        self.ask(|node, _| {
-            // A founder agrees on the release with itself in a moment.
-            let is_recent = node.features().has(Feature::PodNetwork) || node.store().members().active().len() == 1;
-            is_recent && node.lacks_network().is_empty()
-        })
-        .boxed()
-    }
-
-    fn leave(&self) -> BoxFuture<'_, Result<Option<String>, AdminError>> {
-        self.leave_cluster().boxed()
-    }
-
-    fn remove(&self, peer: String) -> BoxFuture<'_, Result<Removal, AdminError>> {
-        self.remove_member(peer).boxed()
-    }
-
-    fn rotate(&self, grace: Duration) -> BoxFuture<'_, Result<Rotated, AdminError>> {
-        self.key_manager.rotate(grace).boxed()
-    }
-
-    fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>> {
-        async move {
-            let proxy = self.proxy.borrow().clone();
-            let lines =
-                self.ask(move |node, now| why(node, now, &proxy, &namespace, &object)).await.map_err(stopped)?;
-            lines.map_err(AdminError)
-        }
-        .boxed()
-    }
-
-    fn state_hash(&self) -> BoxFuture<'_, Result<String, AdminError>> {
-        let hash = self.ask(|node, _| hex::encode(node.store().state_hash()));
-        async move { hash.await.map_err(stopped) }.boxed()
+        self.core
+            .query(|node, _| {
+                // A founder agrees on the release with itself in a moment.
+                let is_recent = node.features().has(Feature::PodNetwork) || node.store().members().active().len() == 1;
+                is_recent && node.lacks_network().is_empty()
+            })
+            .boxed()
     }
 
     fn measure<'a>(&'a self, metrics: &'a Metrics) -> BoxFuture<'a, ()> {
@@ -384,7 +256,11 @@ impl Backend for Daemon {
     }
 
     fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>> {
-        self.ask(|node, _| node.features()).boxed()
+        self.core.query(|node, _| node.features()).boxed()
+    }
+
+    fn is_leader(&self) -> BoxFuture<'_, bool> {
+        self.core.query(|node, _| node.leadership().leader == Some(node.me())).map(|leads| leads == Ok(true)).boxed()
     }
 
     fn has_state(&self) -> BoxFuture<'_, bool> {
@@ -392,7 +268,7 @@ impl Backend for Daemon {
             if self.has_state.load(Ordering::Relaxed) {
                 return true;
             }
-            let known = self.ask(|node, _| node.has_state()).await.unwrap_or(false);
+            let known = self.core.query(|node, _| node.has_state()).await.unwrap_or(false);
             self.has_state.fetch_or(known, Ordering::Relaxed);
             known
         }
@@ -400,7 +276,7 @@ impl Backend for Daemon {
     }
 
     fn ready(&self) -> BoxFuture<'_, bool> {
-        async move { self.has_state().await && self.ask(|_, _| ()).await.is_ok() }.boxed()
+        async move { self.has_state().await && self.core.query(|_, _| ()).await.is_ok() }.boxed()
     }
 }
 
@@ -411,21 +287,7 @@ impl Daemon {
         if kind == StreamKind::Session {
             let sessions = self.sessions.clone();
             tokio::spawn(async move { sessions.serve(Box::pin(theirs)).await });
-        } else if kind == StreamKind::BackupJob {
-            // With too many waiting, the stream is closed.
-            let _ = self.backup_jobs.try_send(theirs);
         }
         Box::pin(ours)
     }
-
-    pub(super) async fn ask<T: Send + 'static>(
-        &self,
-        question: impl FnOnce(&mut Node, Now) -> T + Send + 'static,
-    ) -> Result<T, Stopped> {
-        self.core.query(question).await.map_err(|_| Stopped)
-    }
-}
-
-pub(super) fn stopped(stopped: Stopped) -> AdminError {
-    AdminError(stopped.to_string())
 }

@@ -1,4 +1,4 @@
-//! Small background tasks that run until the daemon stops: tracking addresses and revoking tokens.
+//! Small background tasks that run until the daemon stops, and track this machine's addresses and its peers'.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,15 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use skein_core::node::Input;
-use tokio::sync::mpsc;
+use skein_handle::addresses::{AddressBook, LocalAddresses};
+use skein_handle::core_handle::CoreHandle;
 use tracing::{info, warn};
 
-use super::addresses::LocalAddresses;
-use super::backend;
-use super::identity::AddressBook;
-use super::token::JoinToken;
-use super::{identity, tokens};
-use crate::core_handle::CoreHandle;
+use super::identity;
 
 /// How often peers' addresses are saved for the next start, if they changed.
 const REMEMBER_EVERY: Duration = Duration::from_secs(10);
@@ -45,7 +41,7 @@ pub(super) async fn follow_addresses(own: LocalAddresses, core: CoreHandle) {
 pub(super) async fn remember(dir: PathBuf, core: CoreHandle, book: Arc<Mutex<AddressBook>>) {
     let mut written = AddressBook::new();
     loop {
-        let reported = core.query(|node, _| backend::reported_addresses(node)).await;
+        let reported = core.query(|node, _| skein_handle::members::reported_addresses(node)).await;
         let Ok(reported) = reported else { return };
         let now = {
             let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
@@ -59,14 +55,5 @@ pub(super) async fn remember(dir: PathBuf, core: CoreHandle, book: Arc<Mutex<Add
             }
         }
         tokio::time::sleep(REMEMBER_EVERY).await;
-    }
-}
-
-/// Revokes the tokens of invitations that were closed after wrong codes.
-pub(super) async fn revoke_guessed(mut guessed: mpsc::Receiver<JoinToken>, core: CoreHandle) {
-    while let Some(token) = guessed.recv().await {
-        if let Err(error) = tokens::revoke_guessed(&core, &token).await {
-            warn!(token = %token.id(), %error, "the token of an invitation that is over could not be revoked; revoke it by its id");
-        }
     }
 }

@@ -11,10 +11,12 @@ use sha2::Sha256;
 use skein_core::node::{Input, Node};
 use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_gossip::{Keypair, NodeId};
+use skein_handle::core_handle::CoreHandle;
 use skein_model::copies::{Inventory, Observed, Order, Report, SNAPSHOT_KIND, Service};
 use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 use skein_netplan::chooser::is_private;
+use skein_storage::trash;
 use skein_volumes::{Content, Host, Observation, Peer};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -22,8 +24,6 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::DaemonConfig;
-use super::claims::trash;
-use crate::core_handle::CoreHandle;
 
 mod observation;
 

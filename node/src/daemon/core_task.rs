@@ -2,26 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use skein_core::node::{Effect, Input, Lane, Node};
 use skein_crdt_state::Rotation;
 use skein_gossip::NodeId;
+use skein_handle::addresses::AddressBook;
+use skein_handle::clock::Clock;
+use skein_handle::core_handle::{CoreHandle, ToCore, Waiter};
+use skein_handle::network::Wanted;
+use skein_members::introduction;
+use skein_members::keys::Access;
 use skein_net::NetHandle;
 use skein_pki::epochs::KeyRotation;
 use skein_runtime::RuntimeHandle;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
 
-use super::clock::Clock;
-use super::copies;
 use super::group_commit::GroupCommit;
-use super::identity::AddressBook;
-use super::introduction;
-use super::network::{self, Wanted};
-use crate::core_handle::{CoreHandle, ToCore, Waiter};
+use super::{copies, network};
 use crate::disk::{Disk, Written};
 
 /// The maximum number of frames waiting for a disk write. Beyond that the oldest are dropped, like network losses.
@@ -32,9 +33,6 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(5);
 const SLEEP_THRESHOLD: Duration = Duration::from_secs(5);
 /// How many inputs are handled before the effects are carried out.
 const INPUTS_AT_ONCE: usize = 64;
-
-/// The current members, against which the transport checks each connection.
-pub(crate) type Access = Arc<RwLock<BTreeSet<NodeId>>>;
 
 /// The IO handles that execute the core's effects.
 pub(crate) struct Shell {
@@ -213,7 +211,8 @@ fn set_members(shell: &Shell, members: &BTreeSet<NodeId>) {
 
 fn ways_to(shell: &Shell, node: &Node, peer: &NodeId) -> skein_net::Ways {
     let addrs = addresses_of(shell, node, peer);
-    let port = super::backend::status_of(node, peer).and_then(|status| status.peer_addresses.first()?.parse().ok());
+    let port =
+        skein_handle::members::status_of(node, peer).and_then(|status| status.peer_addresses.first()?.parse().ok());
     let tunnel =
         node.tunnel_address(peer).zip(port).map(|(ip, own): (_, SocketAddr)| SocketAddr::from((ip, own.port())));
     skein_net::Ways { addrs, tunnel, relays: node.relays_to(peer) }
@@ -223,9 +222,9 @@ fn ways_to(shell: &Shell, node: &Node, peer: &NodeId) -> skein_net::Ways {
 fn addresses_of(shell: &Shell, node: &Node, peer: &NodeId) -> Vec<SocketAddr> {
     let mut book = shell.book.lock().unwrap_or_else(PoisonError::into_inner);
     let known = book.entry(*peer).or_default();
-    let mut addresses = super::backend::addresses_of(node, peer);
+    let mut addresses = skein_handle::members::addresses_of(node, peer);
     addresses.extend(known.iter().filter(|at| !addresses.contains(at)).copied().collect::<Vec<_>>());
-    addresses.truncate(super::MAX_ADDRESSES);
+    addresses.truncate(skein_handle::addresses::MAX_ADDRESSES);
     known.clone_from(&addresses);
     addresses
 }

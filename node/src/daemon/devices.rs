@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use skein_devices::{Finder, Settings};
+use skein_handle::core_handle::CoreHandle;
 use tracing::{info, warn};
-
-use crate::core_handle::CoreHandle;
 
 /// The retry delay while the node cannot report them yet.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(1);

@@ -7,16 +7,16 @@ use skein_core::node::{check_name, founding_row};
 use skein_crdt_state::ClusterId;
 use skein_crdt_state::store::tables;
 use skein_gossip::Keypair;
+use skein_handle::addresses::AddressBook;
+use skein_members::admission::Admitted;
 use skein_pki::epochs::Epochs;
 use skein_pki::seal::Seal;
 use skein_pki::{ClusterSecrets, file};
 use tracing::info;
 
-use super::admission::Admitted;
-use super::identity::{self, AddressBook, ClusterFile, IdentityError};
+use super::identity::{self, ClusterFile, IdentityError};
 use super::{DaemonConfig, DaemonError, machine};
-use crate::disk::Database;
-use crate::disk::{self, Rows};
+use crate::disk::{self, Database, Rows};
 
 /// A node's state once it belongs to a cluster.
 pub(super) struct Entry {

@@ -3,78 +3,26 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use skein_api::remote_logs::LogServer;
-use skein_api::stream_kind::{self, StreamKind};
-use skein_api::streams::node_side::SessionServer;
-use skein_api::usage;
 use skein_core::node::Input;
 use skein_gossip::{NodeId, Offence};
+use skein_handle::addresses::{AddressBook, MAX_ADDRESSES};
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::{Incoming, Streams};
+use skein_members::admission::AdmissionService;
 use skein_model::paths::{Link, Route};
 use skein_net::NetEvent;
 use skein_netplan::public::is_global;
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
-use super::MAX_ADDRESSES;
-use super::admission::AdmissionService;
-use super::backups::Backups;
-use super::identity::AddressBook;
-use super::keys::KeyManager;
-use super::network::Bridge;
-use crate::core_handle::CoreHandle;
-
-/// The handlers of incoming streams.
-#[derive(Clone)]
-pub(super) struct Streams {
-    pub(super) logs: Arc<LogServer>,
-    pub(super) sessions: Arc<SessionServer>,
-    pub(super) daemon: Arc<super::backend::Daemon>,
-    pub(super) key_manager: Arc<KeyManager>,
-    pub(super) backups: Arc<Backups>,
-    pub(super) bridge: Arc<Bridge>,
-    pub(super) images: Arc<skein_images::Images>,
-}
-
-impl Streams {
-    fn serve(self, peer: NodeId, stream: skein_net::Stream, header: Bytes) {
-        tokio::spawn(async move {
-            let stream = Box::pin(stream);
-            match StreamKind::of(&header) {
-                Some(StreamKind::Log) => drop(self.logs.serve(stream, &header).await),
-                Some(StreamKind::Session) => self.sessions.serve(stream).await,
-                Some(StreamKind::Usage) => usage::peers::serve(&*self.daemon, stream).await,
-                Some(StreamKind::ClaimData) => Box::pin(self.daemon.serve_trash(stream)).await,
-                Some(StreamKind::ClaimUse) => Box::pin(self.daemon.serve_claim_use(stream)).await,
-                Some(StreamKind::Clock) => super::peer_clocks::serve(stream).await,
-                Some(StreamKind::Sync) => Box::pin(self.daemon.serve_sync(stream)).await,
-                Some(StreamKind::Graphs) => Box::pin(self.daemon.serve_graphs(stream)).await,
-                Some(StreamKind::Trash) => {
-                    if let Ok(entries) = self.daemon.ask(|node, _| node.trash().entries().cloned().collect()).await {
-                        skein_api::history::peers::serve(entries, stream).await;
-                    }
-                }
-                Some(StreamKind::Keys) => self.key_manager.serve(peer, &header, stream).await,
-                Some(StreamKind::Volume) => self.backups.serve_volume(&header, stream).await,
-                Some(StreamKind::Restore) => Box::pin(self.backups.receive_volume(&header, stream)).await,
-                Some(StreamKind::Tunnel) => self.bridge.serve(peer, stream).await,
-                Some(StreamKind::Images) => self.images.serve_peer(peer, stream).await,
-                Some(StreamKind::Drill) => self.daemon.drills.serve(peer, stream).await,
-                Some(StreamKind::BackupJob) | None => {
-                    warn!(%peer, "a peer requested a kind of stream that this node does not serve; it may have a newer skein");
-                    stream_kind::refuse(stream).await;
-                }
-            }
-        });
-    }
-}
+use super::features::States;
 
 /// Dispatches network events.
 pub(super) async fn forward(
     mut events: mpsc::Receiver<NetEvent>,
     core: CoreHandle,
     admission_service: AdmissionService,
-    streams: Streams,
+    streams: Streams<States>,
     book: Arc<Mutex<AddressBook>>,
 ) {
     while let Some(event) = events.recv().await {
@@ -96,7 +44,7 @@ pub(super) async fn forward(
             NetEvent::Unwelcome { peer } => Input::Unwelcome(peer),
             NetEvent::Frame { peer, bytes, .. } => Input::Frame { from: peer, bytes: Arc::from(&bytes[..]) },
             NetEvent::Stream { peer, header, stream } => {
-                streams.clone().serve(peer, stream, header);
+                streams.serve(Incoming { peer, header, stream: Box::pin(stream) });
                 continue;
             }
             NetEvent::Admission { peer, addr, request, reply } => {

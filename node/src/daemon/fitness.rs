@@ -8,7 +8,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skein_api::backend::Stopped;
 use skein_core::node::Input;
+use skein_handle::Handle;
+use skein_handle::network::Wanted;
 use skein_model::fitness::{Failure, Fault, Findings, Part};
 use skein_network::names::answers_host;
 use skein_runtime::RuntimeHandle;
@@ -17,11 +20,6 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
-
-use crate::core_handle::Stopped;
-
-use super::backend::Daemon;
-use super::network::Wanted;
 
 mod disks;
 mod pressure;
@@ -110,23 +108,23 @@ impl Board {
 }
 
 /// Runs until the core stops.
-pub(super) async fn run(daemon: Arc<Daemon>, data_dir: PathBuf, network: watch::Receiver<Wanted>) {
+pub(super) async fn run(handle: Arc<Handle>, data_dir: PathBuf, network: watch::Receiver<Wanted>) {
     let board = Board::default();
     tokio::select! {
-        _ = tell_core(&daemon, &board) => {}
-        () = watch_engine(&daemon.runtime, &board) => {}
+        _ = tell_core(&handle, &board) => {}
+        () = watch_engine(&handle.runtime, &board) => {}
         () = watch_network(&network, &board) => {}
-        () = watch_mounts(daemon.volumes.is_some(), &board) => {}
-        () = disks::watch(&daemon, &data_dir, &board) => {}
-        _ = pressure::watch(&daemon, &data_dir, &board) => {}
+        () = watch_mounts(handle.volumes.is_some(), &board) => {}
+        () = disks::watch(&handle, &data_dir, &board) => {}
+        _ = pressure::watch(&handle, &data_dir, &board) => {}
     }
 }
 
-async fn tell_core(daemon: &Daemon, board: &Board) -> Result<(), Stopped> {
+async fn tell_core(handle: &Handle, board: &Board) -> Result<(), Stopped> {
     let (mut changes, mut told) = (board.0.subscribe(), Findings::default());
     loop {
-        let lacks_engine = daemon.core.query(|node, _| node.lacks_engine()).await?;
-        let running = if lacks_engine { daemon.runtime.still_running() } else { Default::default() };
+        let lacks_engine = handle.core.query(|node, _| node.lacks_engine()).await?;
+        let running = if lacks_engine { handle.runtime.still_running() } else { Default::default() };
         let findings = {
             let found = changes.borrow_and_update();
             let faults = found.faults.values().map(|(fault, since)| (fault.clone(), since.elapsed())).collect();
@@ -135,7 +133,7 @@ async fn tell_core(daemon: &Daemon, board: &Board) -> Result<(), Stopped> {
         let is_same = findings.faults.iter().map(|(fault, _)| fault).eq(told.faults.iter().map(|(fault, _)| fault));
         if !is_same || (findings.free_bytes, &findings.running) != (told.free_bytes, &told.running) {
             told.clone_from(&findings);
-            daemon.core.input(Input::Findings(Box::new(findings))).await?;
+            handle.core.input(Input::Findings(Box::new(findings))).await?;
         }
         sleep(ROUND / 2).await;
     }

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use hex::FromHex;
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::ClusterId;
-use skein_gossip::{Keypair, NodeId};
+use skein_gossip::Keypair;
+use skein_handle::addresses::AddressBook;
 use skein_pki::seal::{self, Opener, Seal, SealError};
 use skein_wire::CLUSTER_FILE;
 
@@ -43,9 +44,6 @@ pub struct ClusterFile {
     #[serde(default)]
     pub joined_with: u32,
 }
-
-/// Where peers were last known to be.
-pub type AddressBook = BTreeMap<NodeId, Vec<SocketAddr>>;
 
 /// Why the data directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]

@@ -1,15 +1,17 @@
 //! Feeds the Ingress proxy (`skein-ingress`) from the core, lets it order certificates, and reports its problems.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_api::backend::Backend as _;
-use skein_api::shell::{Shell, now_ms};
+use skein_api::shell::now_ms;
+use skein_api::writer::{Address, Writer};
 use skein_core::node::Node;
-use skein_ingress::{Controller, Desired, Ports, Problem, acme, home};
-use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, Resource, SECRETS};
+use skein_handle::Handle;
+use skein_handle::network::Wanted;
+use skein_ingress::{Controller, Desired, Ports, Problem, Report, acme, home};
+use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, LEASES, Resource, SECRETS};
 use skein_model::rendered::{ApiRef, ProjectedChange};
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{INGRESS_KIND, Routing};
@@ -19,10 +21,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::{interval, sleep, timeout};
 use tracing::{info, warn};
 
-use super::backend::Daemon;
-use super::network::Wanted;
-use super::{open_files, own_requests};
-use crate::lan_names;
+use super::open_files;
 
 /// How often taken ports are tried again, and certificates looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,28 +34,9 @@ const HOME_INTERVAL: Duration = Duration::from_secs(1);
 /// The most connections of clients. Each may need another to a backend, and half of all open files are left to the daemon.
 const MAX_CONNECTIONS: u64 = 16_384;
 
-/// How this node's proxy does.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Report {
-    /// The ports that it listens on.
-    pub(super) ports: BTreeSet<u16>,
-    /// Why it does not listen on the others.
-    pub(super) closed: BTreeMap<u16, String>,
-    pub(super) problems: BTreeSet<Problem>,
-    /// The Ingresses whose private names the internet has reached.
-    pub(super) visited: Vec<NameIn>,
-}
-
-impl Report {
-    pub(super) fn has_http(&self) -> bool {
-        self.ports.contains(&Ports::STANDARD.http)
-    }
-}
-
 /// The proxy's dependencies.
 pub(super) struct Proxy {
-    pub(super) daemon: Arc<Daemon>,
-    pub(super) api: Arc<OnceLock<Arc<Shell>>>,
+    pub(super) handle: Arc<Handle>,
     pub(super) report: watch::Sender<Arc<Report>>,
 }
 
@@ -72,7 +52,7 @@ impl Proxy {
     }
 
     async fn follow(&self, mut network: watch::Receiver<Wanted>, latest: &watch::Sender<Arc<Desired>>) -> Option<()> {
-        let name = self.daemon.ask(|node, _| node.name().to_owned()).await.ok()?;
+        let name = self.handle.query(|node, _| node.name().to_owned()).await.ok()?;
         let connections = usize::try_from((open_files::limit() / 4).min(MAX_CONNECTIONS)).ok()?;
         let mut controller = Controller::new(name, Ports::STANDARD, connections);
         let mut tick = interval(POLL_INTERVAL);
@@ -81,18 +61,16 @@ impl Proxy {
             let is_idle = latest.borrow().routing.ingresses.is_empty();
             tokio::select! {
                 _ = tick.tick() => if !is_idle {
-                    published = timeout(POLL_INTERVAL / 10, self.daemon.runtime.published_ports()).await.ok().and_then(Result::ok).unwrap_or(published);
+                    published = timeout(POLL_INTERVAL / 10, self.handle.runtime.published_ports()).await.ok().and_then(Result::ok).unwrap_or(published);
                 },
                 Ok(()) = network.changed(), if !is_idle => {}
                 // Subscribed anew each time: a subscription that is not read would keep all changes in memory.
-                () = async { relevant_change(self.daemon.changes()).await }, if !is_idle => {}
+                () = async { relevant_change(self.handle.api.backend.changes()).await }, if !is_idle => {}
             }
             let plan = network.borrow_and_update().plan();
-            let (mut desired, leads) = self.daemon.ask(|node, _| (read(node), node.leadership().mine)).await.ok()?;
+            let (mut desired, leads) = self.handle.query(|node, _| (read(node), node.leadership().mine)).await.ok()?;
             desired.taken_ports.extend(taken_ports(plan.as_deref(), &published));
-            if let Some(api) = self.api.get() {
-                desired.homes = api.homes.borrow().clone();
-            }
+            desired.homes = self.handle.api.homes.borrow().clone();
             let problems = controller.apply(&desired, now_s());
             // Every node finds the same problems, but for its ports.
             let to_tell = problems.iter().filter(|problem| leads || problem.reason == Problem::PORT_IN_USE);
@@ -111,7 +89,7 @@ impl Proxy {
 
     async fn emit_events(&self, problems: Vec<Problem>) {
         if !problems.is_empty() {
-            let emitted = self.daemon.ask(move |node, now| {
+            let emitted = self.handle.query(move |node, now| {
                 for Problem { ingress, reason, message, .. } in problems {
                     node.emit_network_event(now, INGRESS_KIND, &ingress, reason, message);
                 }
@@ -146,19 +124,22 @@ impl Proxy {
         }
     }
 
+    fn writer(&self) -> Writer {
+        Writer::daemon(&self.handle.api, "skein-acme")
+    }
+
     /// Wins the right to make the authority. A majority decides on a Lease, so only one node can create it. That node may try again,
     /// since it would have an authority that it had stored.
     async fn claim_authority(&self) -> Result<(), String> {
-        let me = self.daemon.ask(|node, _| node.name().to_owned()).await.map_err(|_| "the node stops".to_owned())?;
+        let me = self.handle.query(|node, _| node.name().to_owned()).await.map_err(|_| "the node stops".to_owned())?;
         let (namespace, name) = home::SECRET;
-        let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+        let leases = Address::of(&LEASES, namespace);
         let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": me}});
-        let mut answer = own_requests::send(&self.api, "skein-acme", "POST", &leases, &lease).await;
-        if matches!(answer, Err((409, _))) {
-            let path = format!("{leases}/{name}");
-            answer = own_requests::send(&self.api, "skein-acme", "GET", &path, &Value::Null).await;
+        let mut answer = self.writer().create(&leases, &lease).await;
+        if answer.as_ref().is_err_and(|status| status.code == 409) {
+            answer = self.writer().get(&leases.named(name)).await;
         }
-        let lease = answer.map_err(|(_, why)| format!("Lease {name} cannot be written: {why}"))?;
+        let lease = answer.map_err(|why| format!("Lease {name} cannot be written: {why}"))?;
         let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
         if holder == me {
             return Ok(());
@@ -169,21 +150,25 @@ impl Proxy {
 
 impl acme::Cluster for Proxy {
     async fn is_in_charge(&self) -> bool {
-        let leads = self.daemon.ask(|node, _| node.leadership().mine && node.leadership().quorate);
-        leads.await.unwrap_or(false) && self.daemon.has_state().await
+        let leads = self.handle.query(|node, _| node.leadership().mine && node.leadership().quorate);
+        leads.await.unwrap_or(false) && self.handle.api.backend.has_state().await
     }
 
     async fn secret(&self, name: &NameIn) -> Option<Value> {
-        self.daemon.get(named(&SECRETS, name)).await.ok()?.map(|secret| Value::clone(&secret.value))
+        self.handle.api.backend.get(named(&SECRETS, name)).await.ok()?.map(|secret| Value::clone(&secret.value))
     }
 
     async fn write_secret(&self, secret: Value, exists: bool) -> Result<(), String> {
         let [namespace, name] =
             ["namespace", "name"].map(|field| secret["metadata"][field].as_str().unwrap_or_default());
-        let secrets = format!("/api/v1/namespaces/{namespace}/secrets");
-        let (method, path) = if exists { ("PATCH", format!("{secrets}/{name}")) } else { ("POST", secrets) };
-        let written = own_requests::send(&self.api, "skein-acme", method, &path, &secret).await;
-        written.map(drop).map_err(|(_, why)| format!("Secret {name} cannot be written: {why}"))
+        let secrets = Address::of(&SECRETS, namespace);
+        let writer = self.writer();
+        let written = if exists {
+            writer.patch(&secrets.named(name), &secret).await
+        } else {
+            writer.create(&secrets, &secret).await
+        };
+        written.map(drop).map_err(|why| format!("Secret {name} cannot be written: {why}"))
     }
 }
 
@@ -245,28 +230,6 @@ fn taken_ports(plan: Option<&Plan>, published: &BTreeSet<(Protocol, u16)>) -> BT
             .or_else(|| published.contains(&(Protocol::Tcp, port)).then(|| "a container here has it".to_owned()))
     };
     [Ports::STANDARD.http, Ports::STANDARD.https].into_iter().filter_map(|port| Some((port, holder(port)?))).collect()
-}
-
-/// The lines of `skein why` about an Ingress.
-pub(super) fn explain(node: &Node, proxy: &Report, ingress: &NameIn) -> Vec<String> {
-    if !node.served_ingresses().iter().any(|(_, name, _)| name == ingress) {
-        return vec!["Its IngressClass names another controller, so skein leaves it alone.".to_owned()];
-    }
-    let ports: Vec<String> = proxy.ports.iter().map(u16::to_string).collect();
-    let served = match node.status().network.address {
-        None => format!("{} has no pod network, and does not serve it.", node.name()),
-        Some(_) if ports.is_empty() => format!("{} has no port for it.", node.name()),
-        Some(_) => format!("{} serves it on port {}.", node.name(), ports.join(" and ")),
-    };
-    let problems =
-        proxy.problems.iter().filter(|problem| problem.ingress == *ingress).map(|problem| problem.message.clone());
-    let problems = problems.chain(node.policies_against(ingress));
-    let unnamed = lan_names::of(node, true).refused.remove(&(INGRESS_KIND, ingress.clone()));
-    std::iter::once(served)
-        .chain(super::why::of_address(node, None))
-        .chain(super::public::explain_ingress(node, ingress))
-        .chain(problems.chain(unnamed).map(|problem| format!("But {problem}.")))
-        .collect()
 }
 
 fn now_s() -> i64 {

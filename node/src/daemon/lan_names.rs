@@ -1,5 +1,5 @@
 //! Announces the LAN names of Services, Ingresses and the web page by multicast DNS. Each node resolves them to its own
-//! addresses, so a name survives node failures. [`crate::lan_names`] selects the names.
+//! addresses, so a name survives node failures. [`skein_handle::lan_names`] selects the names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,15 +8,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use mdns_sd::{HostnameResolutionEvent, IfKind, IfPredicate, ScopedIp, ServiceDaemon, ServiceInfo};
+use skein_handle::addresses::AddressBook;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::lan_names::{self, Names, Owner};
+use skein_handle::members::reported_addresses;
 use skein_net::is_container_bridge;
 use tokio::sync::watch;
 use tracing::{info, warn};
-
-use super::backend::reported_addresses;
-use super::identity::AddressBook;
-use super::ingress;
-use crate::core_handle::CoreHandle;
-use crate::lan_names::{self, Names, Owner};
 
 /// A placeholder service type, needed to announce a host name.
 const SERVICE: &str = "_skein-name._tcp.local.";
@@ -32,7 +30,11 @@ const LEFT_FOR: Duration = Duration::from_secs(60);
 const TAKEN: &str = "LanNameTaken";
 
 /// Announces names while the core runs. `book` holds members' discovered addresses.
-pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>, proxy: watch::Receiver<Arc<ingress::Report>>) {
+pub(super) async fn run(
+    core: CoreHandle,
+    book: Arc<Mutex<AddressBook>>,
+    proxy: watch::Receiver<Arc<skein_ingress::Report>>,
+) {
     let mut announcer = Announcer { core, book, responder: None, announced: BTreeSet::new(), left: BTreeMap::new() };
     let mut reported = BTreeMap::new();
     let mut complaint = String::new();

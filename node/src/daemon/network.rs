@@ -27,6 +27,8 @@ use sha2::Sha256;
 use skein_core::node::Input;
 use skein_crdt_state::ClusterId;
 use skein_gossip::Keypair;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::network::Wanted;
 use skein_netplan::action::Action;
 use skein_netplan::arp::ClusterMark;
 use skein_netplan::names::Zone;
@@ -46,14 +48,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
-pub(super) use self::bridge::Bridge;
 use self::kept::KeptPorts;
 use self::machine::Machine;
 use self::process_config::ProcessConfig;
 use self::runtime_dir::NetworkDirectory;
 use super::stopping::Stop;
-use super::{DaemonConfig, PodRange, ingress};
-use crate::core_handle::CoreHandle;
+use super::{DaemonConfig, PodRange};
+
+pub(super) use self::bridge::Bridge;
 
 /// The hidden command that serves the network of a directory, see [`run_process`].
 pub const PROCESS_COMMAND: &str = "run-network";
@@ -77,23 +79,6 @@ pub fn run_process(directory: &Path) -> String {
     error.to_string()
 }
 
-/// The desired state of the pod network. Only the latest value matters.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Wanted {
-    plan: Option<Arc<Plan>>,
-    names: Option<Arc<Zone>>,
-    /// Whether a drill has cut this machine off. All clones share it.
-    pub(super) is_cut_off: watch::Sender<bool>,
-    /// Why the plan cannot be applied; empty: it is. All clones share it.
-    pub(super) complaint: watch::Sender<String>,
-}
-
-impl Wanted {
-    pub(super) fn plan(&self) -> Option<Arc<Plan>> {
-        self.plan.clone()
-    }
-}
-
 /// Forwards a network action from the core.
 pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime: &RuntimeHandle) {
     match action {
@@ -109,7 +94,7 @@ pub(super) struct Parts {
     pub(super) runtime: RuntimeHandle,
     pub(super) wanted: watch::Receiver<Wanted>,
     pub(super) links: mpsc::Receiver<LinkRequest>,
-    pub(super) proxy: watch::Receiver<Arc<ingress::Report>>,
+    pub(super) proxy: watch::Receiver<Arc<skein_ingress::Report>>,
     /// What a signal has announced to stop. `None` also when the node leaves its cluster.
     pub(super) stopping: watch::Receiver<Option<Stop>>,
     pub(super) stop: CancellationToken,

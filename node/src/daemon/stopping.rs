@@ -5,11 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use skein_core::node::Input;
+use skein_handle::core_handle::CoreHandle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
-
-use crate::core_handle::CoreHandle;
 
 /// How long a daemon that stops waits for the voters.
 const DAEMON_LIMIT: Duration = Duration::from_secs(3);

@@ -1,8 +1,6 @@
 //! Where the machines are, how they are reached, and what is fragile about that.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 use super::words::list;
 use super::{Facts, Level, Machine, Place, Trouble};

@@ -21,6 +21,7 @@ pub mod start_after;
 pub mod storage;
 pub mod time;
 pub mod url;
+pub mod verb;
 pub mod volumes;
 
 /// A token's maximum lifetime in seconds: a year. Longer requests are capped.

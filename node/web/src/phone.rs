@@ -11,10 +11,6 @@
 
 use sha2::{Digest as _, Sha256};
 
-/// The page is at this name and `.local`.
-pub const LAN_NAME: &str = "skein";
-/// The namespace and name of the ConfigMap. Nodes announce [`LAN_NAME`] while it exists.
-pub const OFFERS: (&str, &str) = ("kube-system", "skein-phones");
 /// How long a code works, in seconds.
 pub const CODE_TTL_S: u64 = 10 * 60;
 /// The longest life of a phone's token, in seconds.

@@ -17,6 +17,10 @@ pub const SOCKET_FILE: &str = "skein.sock";
 pub const MAX_INVITATIONS: usize = 64;
 /// The file that a data directory has once it belongs to a cluster.
 pub const CLUSTER_FILE: &str = "cluster.json";
+/// The page is at this name and `.local`.
+pub const LAN_NAME: &str = "skein";
+/// The namespace and name of the ConfigMap with phones' codes. Nodes announce [`LAN_NAME`] while it exists.
+pub const PHONE_OFFERS: (&str, &str) = ("kube-system", "skein-phones");
 
 /// A peer as `skein peers` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

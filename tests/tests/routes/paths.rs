@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use skein_api::paths::ROUTES;
 use skein_tests::failure::Outcome;
 
 use super::{Expected, Probe, has_a_row_for_each, rows};
@@ -17,7 +16,7 @@ pub(super) fn probes(phone: &str, operation: &str) -> Outcome<Vec<Probe>> {
     has_a_row_for_each(
         "paths.txt",
         &all.iter().map(|row| row[0]).collect(),
-        &BTreeSet::from_iter(ROUTES.iter().copied()),
+        &BTreeSet::from_iter(skein_node::daemon::routes()),
     )?;
     let mut probes = Vec::new();
     for row in &all {

@@ -11,7 +11,8 @@ use serde::Deserialize;
 use serde_json::json;
 use skein_status::Status;
 use skein_web::files::ROOT;
-use skein_web::phone::{CODE_TTL_S, LAN_NAME};
+use skein_web::phone::CODE_TTL_S;
+use skein_wire::LAN_NAME;
 
 use crate::args::look::Source;
 use crate::client::{Client, ClientError, Remote, encode};

@@ -84,11 +84,11 @@ impl Credential {
     }
 
     /// The id of the phone that it belongs to.
-    pub(crate) fn phone(&self) -> Option<&str> {
+    pub fn phone(&self) -> Option<&str> {
         if let Credential::Token(claims, _) = self { claims.phone.as_deref() } else { None }
     }
 
-    pub(crate) fn epoch(&self) -> Option<&EpochId> {
+    pub fn epoch(&self) -> Option<&EpochId> {
         match self {
             Credential::Socket => None,
             Credential::Certificate(ClientCertificate { epoch, .. })
@@ -98,7 +98,7 @@ impl Credential {
     }
 
     /// The expiry: the first millisecond at which the credential is invalid.
-    pub(crate) fn end_ms(&self) -> Option<u64> {
+    pub fn end_ms(&self) -> Option<u64> {
         match self {
             Credential::Socket | Credential::Admin(_) => None,
             Credential::Certificate(ClientCertificate { subject, .. }) => Some(subject.until_s.saturating_add(1)),

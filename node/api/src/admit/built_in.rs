@@ -7,19 +7,19 @@ use axum::http::Method;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_kube::admission::{DeleteOptions, Prepared, Propagation, check_new, check_update};
+use skein_kube::query::decode_part;
 use skein_kube::resource::{self, Resource};
 use skein_kube::status::Status;
 use skein_kube::structure::{FieldValidation, normalise};
 use skein_kube::{body, convert, defaults, zeros};
 
-use super::{Attributes, Convert, Operation, Version, is_needed, warn, write_options};
+use super::{Attributes, Convert, Operation, Version, is_needed, write_options};
 use crate::answer::Versioned;
 use crate::backend::{ApiRef, Rendered};
 use crate::dial::text;
 use crate::routes::{ApiRequest, Target};
 use crate::shell::{Call, Shell};
 use crate::write::preview;
-use skein_kube::query::decode_part;
 
 /// One request that webhooks or policies may be asked about.
 struct Gate<'a> {
@@ -184,7 +184,7 @@ pub(crate) async fn mutate_body(
     }
     // The unknown fields are no longer there to be warned of.
     warnings.extend(findings.warnings);
-    warn(warnings);
+    asked.call.warnings.add(warnings);
     Ok(Some(object.to_string()))
 }
 

@@ -121,7 +121,7 @@ pub(crate) async fn admit(
     new: &mut Value,
 ) -> Result<Vec<String>, Status> {
     let (kind, is_going) = (target.resource.kind_name, current.is_some_and(is_deleted));
-    if !matters(&target.object) || super::is_own(call) || is_going {
+    if !matters(&target.object) || call.context.is_exempt || is_going {
         return Ok(Vec::new());
     }
     let problems = check::problems(new);

@@ -6,7 +6,6 @@ use skein_kube::resource::{NAMESPACES, PODS, RESOURCE_QUOTAS};
 use skein_kube::status::Status;
 use skein_model::objects::admitted::LEVEL_ANNOTATION;
 
-use super::{is_own, warn};
 use crate::backend::{ApiRef, Stopped};
 use crate::routes::Target;
 use crate::shell::{Call, Shell};
@@ -34,7 +33,7 @@ pub(super) fn judge(policy: &Policy, call: &Call, target: &Target, pod: &Value) 
         let ApiRef { namespace, name, .. } = &target.object;
         tracing::warn!(user = %call.user(), resource = target.resource.plural, %namespace, object = %name, "{note}");
     }
-    warn(verdict.warning.into_iter().collect());
+    call.warnings.add(verdict.warning.into_iter().collect());
     verdict.refusal.map_or(Ok(()), Err)
 }
 
@@ -56,10 +55,10 @@ pub(crate) async fn admit(
     current: Option<&Value>,
     new: &mut Value,
 ) -> Result<(), Status> {
-    if *target.resource == NAMESPACES && !is_own(call) {
-        return admit_labels(shell, target, current, new).await;
+    if *target.resource == NAMESPACES && !call.context.is_exempt {
+        return admit_labels(shell, call, target, current, new).await;
     }
-    if *target.resource != PODS || is_own(call) {
+    if *target.resource != PODS || call.context.is_exempt {
         return Ok(());
     }
     // A pod that is not placed yet must not shed its mark.
@@ -77,7 +76,13 @@ pub(crate) async fn admit(
     Ok(())
 }
 
-async fn admit_labels(shell: &Shell, target: &Target, current: Option<&Value>, new: &Value) -> Result<(), Status> {
+async fn admit_labels(
+    shell: &Shell,
+    call: &Call,
+    target: &Target,
+    current: Option<&Value>,
+    new: &Value,
+) -> Result<(), Status> {
     let (policy, before) = (Policy::of(new), current.map_or_else(Policy::default, Policy::of));
     let problems = policy.new_problems(&before);
     if !problems.is_empty() {
@@ -86,7 +91,7 @@ async fn admit_labels(shell: &Shell, target: &Target, current: Option<&Value>, n
     if current.is_some() && policy.is_stricter_than(&before) {
         let policy = with_devices(shell, target.name(), policy).await?;
         let pods = shell.backend.list(PODS.kind(), Some(target.object.name.clone())).await?;
-        warn(policy.warnings_of_existing(target.name(), pods.iter().map(|pod| &*pod.value)));
+        call.warnings.add(policy.warnings_of_existing(target.name(), pods.iter().map(|pod| &*pod.value)));
     }
     Ok(())
 }

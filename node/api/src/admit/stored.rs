@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_crdt_state::WriteId;
@@ -20,19 +19,17 @@ use skein_kube::status::Status;
 use skein_model::conflicts::MERGE_USER;
 use skein_model::objects::admitted;
 use skein_model::slot::WORKLOAD_DEPTH;
-use skein_status::{About, Unadmitted};
 use skein_values::json::elements;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::templates::Creation;
 use super::{configured, pods};
-use crate::access::Caller;
-use crate::access::authenticate::master;
 use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
 use crate::dial::text;
-use crate::routes::{self, Target};
+use crate::routes::Target;
 use crate::shell::{Call, Shell};
+use crate::writer::{Address, Writer};
 
 const WORKLOADS: [&Resource; 7] =
     [&DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS, &REPLICA_SETS, &REPLICATION_CONTROLLERS, &JOBS, &CRON_JOBS];
@@ -91,10 +88,7 @@ async fn admit_merged(shell: &Arc<Shell>) -> Result<bool, Stopped> {
     for resource in WORKLOADS {
         waiting.extend(list(shell, resource).await?.into_iter().filter(|(_, object)| awaits_admission(&object.value)));
     }
-    let me = shell.backend.me().to_string();
-    if !waiting.is_empty()
-        && shell.backend.leader().await.is_ok_and(|leader| leader.is_some_and(|leader| leader.id == me))
-    {
+    if !waiting.is_empty() && shell.backend.is_leader().await {
         for (target, _) in &waiting {
             if let Err(status) = touch(shell, target).await {
                 tracing::debug!(object = ?target.object, why = status.message, "a merged template is not admitted yet");
@@ -105,16 +99,8 @@ async fn admit_merged(shell: &Arc<Shell>) -> Result<bool, Stopped> {
 }
 
 async fn touch(shell: &Arc<Shell>, Target { resource, object }: &Target) -> Result<(), Status> {
-    let root = if resource.group.is_empty() { "api" } else { "apis" };
-    let path = format!(
-        "/{root}/{}/namespaces/{}/{}/{}",
-        resource.api_version(),
-        object.namespace,
-        resource.plural,
-        object.name
-    );
-    let call = Call { caller: Caller::of(master(MERGE_USER)), ..Call::of_daemon(MERGE_USER, "skein") };
-    Box::pin(routes::serve(shell, call.another(Method::PATCH, &path, &json!({}))?)).await.map(drop)
+    let address = Address::of(resource, &object.namespace).named(&object.name);
+    Writer::system(shell, MERGE_USER).patch(&address, &json!({})).await.map(drop)
 }
 
 /// The verdicts on stored workloads and pods, under the guards that there are now.
@@ -183,19 +169,32 @@ async fn review(shell: &Shell, target: &Target, object: &Value) -> Result<(), St
     creation.review(&admitted::shown_template(object)).await
 }
 
-/// The workloads and pods that await admission or would be refused now. `see` gives those that the caller may know of.
-pub(crate) async fn unadmitted(
-    shell: &Arc<Shell>,
-    mut see: impl FnMut(&ApiRef) -> Option<About>,
-) -> Result<Vec<Unadmitted>, Stopped> {
+/// A workload or a pod that awaits admission, or would be refused now.
+#[derive(Debug)]
+pub struct Unadmitted {
+    pub object: ApiRef,
+    /// Why it would be refused; `None`: nothing is known against it.
+    pub refusal: Option<String>,
+    /// Whether it makes no pods, since its template came of a merge.
+    pub is_merged: bool,
+}
+
+/// All such objects, of every namespace.
+pub fn unadmitted(shell: &Arc<Shell>) -> BoxFuture<'_, Result<Vec<Unadmitted>, Stopped>> {
+    Box::pin(find_unadmitted(shell))
+}
+
+async fn find_unadmitted(shell: &Arc<Shell>) -> Result<Vec<Unadmitted>, Stopped> {
     let verdicts = shell.verdicts.current_or(std::future::ready(Ok(Verdicts::default()))).await?;
     let (own_shell, own) = (shell.clone(), verdicts.clone());
     let work = async move { own.refresh(&own_shell).await };
     // It goes on after the timeout, and fails only when the daemon stops.
     let _ = timeout(VERDICTS_TIMEOUT, tokio::spawn(shell.stop.clone().run_until_cancelled_owned(Box::pin(work)))).await;
     let all = verdicts.lock();
-    let shown = |(name, Verdict { refusal, is_merged, .. }): (&ApiRef, &Verdict)| {
-        Some(Unadmitted { about: see(name)?, refusal: refusal.clone(), is_merged: *is_merged })
+    let shown = |(name, Verdict { refusal, is_merged, .. }): (&ApiRef, &Verdict)| Unadmitted {
+        object: name.clone(),
+        refusal: refusal.clone(),
+        is_merged: *is_merged,
     };
-    Ok(all.iter().filter(|(_, verdict)| verdict.is_merged || verdict.refusal.is_some()).filter_map(shown).collect())
+    Ok(all.iter().filter(|(_, verdict)| verdict.is_merged || verdict.refusal.is_some()).map(shown).collect())
 }

@@ -16,7 +16,7 @@ use skein_model::objects::admitted::{self, ANNOTATION, MAX_BYTES, Record};
 use skein_model::objects::template::template_hash;
 use skein_model::release::Feature;
 
-use super::{Attributes, Convert, Operation, Version, configured, is_own, pods, warn};
+use super::{Attributes, Convert, Operation, Version, configured, pods};
 use crate::backend::ApiRef;
 use crate::limits;
 use crate::routes::Target;
@@ -108,7 +108,9 @@ impl<'a> Creation<'a> {
             return Err(Status::internal("a webhook has left the pod without metadata"));
         }
         if changed["metadata"]["finalizers"][0].is_string() {
-            warn(vec!["a webhook has given the pods finalizers, which the pods of a workload do not get".to_owned()]);
+            self.call.warnings.add(vec![
+                "a webhook has given the pods finalizers, which the pods of a workload do not get".to_owned(),
+            ]);
         }
         changed["metadata"]["name"] = json!(self.pod.name());
         *pod = check_new(&PODS, changed, FieldValidation::Ignore)?.object;
@@ -156,7 +158,7 @@ impl<'a> Creation<'a> {
         if !self.shell.backend.features().await?.has(Feature::AdmittedTemplates) {
             let why =
                 "what admission changes in its pods takes effect at its first rollout after all nodes are upgraded";
-            warn((!record.changes_nothing()).then(|| why.to_owned()).into_iter().collect());
+            self.call.warnings.add((!record.changes_nothing()).then(|| why.to_owned()).into_iter().collect());
             return Ok(None);
         }
         let text = record.to_text();
@@ -187,7 +189,7 @@ pub(crate) async fn admit(
     new: &mut Value,
     dry_run: bool,
 ) -> Result<(), Status> {
-    if template_of(new).is_null() || is_own(call) {
+    if template_of(new).is_null() || call.context.is_exempt {
         return Ok(());
     }
     let same = current.filter(|old| template_of(&storable(target.resource, old)) == template_of(new));
@@ -201,7 +203,7 @@ pub(crate) async fn admit(
         Ok(record) => record,
         // This write did not make the template, and may be the one that scales it down or lets it end.
         Err(status) if same.is_some() => {
-            warn(vec![format!("no pods are made from its template: {}", status.message)]);
+            call.warnings.add(vec![format!("no pods are made from its template: {}", status.message)]);
             kept
         }
         Err(status) => {

@@ -4,16 +4,16 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::http::{Request, header};
+use axum::http::{HeaderMap, Method, Request, Uri, header};
 use serde_json::{Map, Value, json};
 use skein_gossip::NodeId;
 use skein_kube::authorize::User;
+use skein_kube::query::Query;
 use skein_kube::time::rfc3339_micro;
 
 use super::super::access::Caller;
 use super::super::paths;
 use super::super::shell::{Origin, now_ms};
-use skein_kube::query::Query;
 
 /// The longest path and user agent that are kept, in characters.
 const TEXT_LIMIT: usize = 512;
@@ -63,16 +63,20 @@ impl Entry {
     /// A request that has just arrived.
     #[must_use]
     pub fn begin<B>(origin: Origin, request: &Request<B>) -> Self {
-        let agent = request.headers().get(header::USER_AGENT).and_then(|value| value.to_str().ok());
-        let path = request.uri().path();
+        Self::of(origin, request.method(), request.uri(), request.headers())
+    }
+
+    pub(crate) fn of(origin: Origin, method: &Method, uri: &Uri, headers: &HeaderMap) -> Self {
+        let agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
+        let path = uri.path();
         Entry {
             received_ms: now_ms(),
             origin,
-            method: cut(request.method().as_str(), METHOD_LIMIT),
+            method: cut(method.as_str(), METHOD_LIMIT),
             // The path alone: a query holds commands that are run in containers.
             path: both_ends(path),
             reference: Reference::of(path),
-            watches: Query::parse(request.uri().query()).is_ok_and(|query| query.flag("watch") == Ok(true)),
+            watches: Query::parse(uri.query()).is_ok_and(|query| query.flag("watch") == Ok(true)),
             agent: cut(agent.unwrap_or_default(), TEXT_LIMIT),
             user: None,
             by: None,

@@ -17,9 +17,9 @@ use crate::shell::Shell;
 
 /// The definitions at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct Definitions {
+pub struct Definitions {
     /// Which of them are served.
-    pub(crate) catalog: Catalog,
+    pub catalog: Catalog,
     sources: BTreeMap<String, Arc<Source>>,
     /// The names of those whose content is not here.
     missing: BTreeSet<String>,
@@ -36,7 +36,7 @@ pub(crate) fn matters(object: &ApiRef) -> bool {
 }
 
 /// The current definitions.
-pub(crate) async fn now(shell: &Shell) -> Result<Arc<Definitions>, Stopped> {
+pub async fn now(shell: &Shell) -> Result<Arc<Definitions>, Stopped> {
     shell.definitions.current_or(read(shell)).await
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct View {
 }
 
 /// Whether a rendered object only stands in for one whose content is not here.
-pub(crate) fn is_missing(object: &Value) -> bool {
+pub fn is_missing(object: &Value) -> bool {
     object["metadata"].get(MISSING).is_some()
 }
 

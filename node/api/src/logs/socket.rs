@@ -10,8 +10,8 @@ use skein_kube::status::Status;
 
 use crate::answer::Answer;
 use crate::backend::LogStream;
+use crate::sessions::channels::close;
 use crate::shell::{Call, Shell};
-use crate::streams::channels::close;
 
 /// The subprotocols. A client that names none gets the first.
 const BINARY: &str = "binary.k8s.io";

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::http::{HeaderValue, Request, header};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
@@ -19,6 +18,7 @@ use serde_json::{Value, json};
 use skein_dial::{Connection, DialError, Tls, Trust};
 use skein_kube::authorize::{Action, User};
 use skein_kube::discovery::Extra;
+use skein_kube::query::{Query, decode_part};
 use skein_kube::resource::API_SERVICES;
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
@@ -30,13 +30,12 @@ use tokio::time::timeout;
 use super::relay::{Relay, unreachable};
 use super::verb_of;
 use crate::access;
-use crate::admit::OWN_REQUEST_HEADER;
 use crate::admit::configured::{self, is_built_in};
 use crate::answer::Answer;
 use crate::backend::Stopped;
 use crate::dial::{self, ServicePort, Unanswered, text};
-use crate::shell::{Call, Origin, Shell, now_ms};
-use skein_kube::query::{Query, decode_part};
+use crate::shell::{Call, Shell, now_ms};
+use crate::writer::{Address, Writer};
 
 /// How often each server is asked for its resources, and how long it may take.
 const PROBE_EVERY: Duration = Duration::from_secs(10);
@@ -175,8 +174,7 @@ async fn probe_all(shell: &Arc<Shell>) -> Result<(), Stopped> {
     }
     *shell.discovered.lock().unwrap_or_else(PoisonError::into_inner) = discovered;
     for (name, condition) in conditions {
-        let leader = shell.backend.leader().await;
-        if leader.is_ok_and(|leader| leader.is_some_and(|leader| leader.id == shell.backend.me().to_string())) {
+        if shell.backend.is_leader().await {
             write_condition(shell, name, &condition).await;
         }
     }
@@ -221,16 +219,10 @@ fn changed_condition(api_service: &Value, failure: Option<&Unanswered>) -> Optio
 
 /// A failure is logged, and tried again after the next probe.
 async fn write_condition(shell: &Arc<Shell>, name: &str, condition: &Value) {
-    let request = Request::patch(format!("/apis/apiregistration.k8s.io/v1/apiservices/{name}/status"))
-        .header(header::CONTENT_TYPE, "application/merge-patch+json")
-        .header(header::USER_AGENT, "skein")
-        .header(OWN_REQUEST_HEADER, "true")
-        .body(Body::from(json!({"status": {"conditions": [condition]}}).to_string()));
-    let is_written = match request {
-        Ok(request) => Box::pin(shell.answer(Origin::Socket, None, request)).await.status().is_success(),
-        Err(_) => false,
-    };
-    if !is_written {
-        tracing::warn!(api_service = name, "the condition of an APIService could not be written");
+    let address = Address::of(&API_SERVICES, "").named(name).status();
+    if let Err(error) =
+        Writer::daemon(shell, "skein").patch(&address, &json!({"status": {"conditions": [condition]}})).await
+    {
+        tracing::warn!(api_service = name, %error, "the condition of an APIService could not be written");
     }
 }

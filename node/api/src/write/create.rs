@@ -10,21 +10,20 @@ use skein_kube::convert;
 use skein_kube::resource::{NAMESPACES, Resource};
 use skein_kube::status::{Cause, Status};
 use skein_kube::structure::FieldValidation;
-use skein_model::objects::data;
 use skein_model::request::WriteOp;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
 
 use super::submit::{check_state_limit, edits, random_bytes, send_as};
 use super::{Change, preview};
-use crate::access::{escalate, pod_account, strict};
-use crate::admit::{built_in, configured, pods, templates};
+use crate::admit::built_in;
+use crate::admit::steps::{self, WriteKind};
 use crate::answer::{Answer, add_warnings, json_answer};
 use crate::backend::{ApiRef, Authored, ProjectedChange, Rendered};
 use crate::read::{self, object_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::shell::Shell;
-use crate::{claims, copies, derived, events, limits, quotas, services, token_secrets, too_early};
+use crate::{derived, events};
 
 /// A subscription to changes of API objects.
 type Changes = broadcast::Receiver<Arc<Vec<ProjectedChange>>>;
@@ -80,9 +79,6 @@ pub async fn create_prepared(
     mut prepared: Prepared,
     change: Change,
 ) -> Result<Answer, Status> {
-    prepared.warnings.extend(data::warning(resource.stored_kind, &prepared.object).map(str::to_owned));
-    let user = &asked.call.caller.user;
-    skein_kube::signing::name_requester(resource, &mut prepared.object, &user.name, &user.groups);
     let kind = resource.kind();
     let name = match &owner {
         Some(owner) => owner.name_of_child(&kind, &prepared.name),
@@ -94,24 +90,7 @@ pub async fn create_prepared(
         name: prepared.name.as_str().into(),
     };
     let target = Target { resource, object };
-    escalate::may_store(shell, &asked.call.caller.user, &target, None, &prepared.object).await?;
-    pod_account::is_there(shell, &target, &prepared.object).await?;
-    prepared.warnings.extend(claims::admit(shell, &target, &mut prepared.object).await?);
-    prepared.warnings.extend(copies::admit(shell, &target, None, &prepared.object).await?);
-    limits::admit(shell, &target, None, &mut prepared.object).await?;
-    prepared.warnings.extend(configured::admit(shell, asked.call, &target, None, &mut prepared.object).await?);
-    // Before the turn at the quotas, which a webhook that hangs must not hold.
-    Box::pin(pods::admit(shell, asked.call, &target, None, &mut prepared.object)).await?;
-    Box::pin(templates::admit(shell, asked.call, &target, None, &mut prepared.object, prepared.dry_run)).await?;
-    Box::pin(built_in::validate(shell, asked, &target, None, &prepared.object)).await?;
-    let _turn = quotas::admit(shell, &target, None, &prepared.object).await?;
-    prepared
-        .warnings
-        .extend(Box::pin(crate::tenancy::admit(shell, asked.call, &target, None, &mut prepared.object)).await?);
-    prepared.warnings.extend(services::without_network(shell, resource).await?);
-    prepared.warnings.extend(too_early::warning(shell, &target).await?);
-    prepared.warnings.extend(token_secrets::warning(shell, &target, &prepared.object).await?);
-    prepared.warnings.extend(strict::admit(shell, &target, &prepared.object).await?);
+    let _quota_lock = Box::pin(steps::admit(shell, asked, &target, WriteKind::Create, None, &mut prepared)).await?;
     super::pod::check_name_is_free(shell, &target).await?;
     if prepared.dry_run {
         return Box::pin(dry_create(shell, asked, &target, name, prepared, change)).await;

@@ -9,6 +9,7 @@ use skein_model::request::{Durability, WriteError, WriteOp, WriteReply, WriteReq
 use crate::answer::refused;
 use crate::routes::{ApiRequest, Target};
 use crate::shell::{Call, Shell};
+use crate::writer::Attribution;
 
 /// The header that sets how durable a write must be before it is answered: `local`, `one` or `majority`.
 pub const DURABILITY_HEADER: &str = "skein-durability";
@@ -38,7 +39,8 @@ pub(crate) async fn send_as(
 /// Refuses a write that would add to a full state. A dry run calls this too, since it submits nothing.
 pub(crate) async fn check_state_limit(shell: &Shell, request: &ApiRequest<'_>, op: &WriteOp) -> Result<(), Status> {
     let call = request.call;
-    if crate::history::is_restoring() || crate::admit::is_own(call) || call.path().ends_with("/status") {
+    let is_undo = matches!(call.context.attribution, Attribution::Undo { .. });
+    if is_undo || call.context.is_exempt || call.context.is_replacement || call.path().ends_with("/status") {
         return Ok(());
     }
     let admitted = shell.backend.admit_size(op).await?;
@@ -61,7 +63,7 @@ pub(crate) async fn submit(
         operation,
         request_id: request_id(asked.call)?,
     };
-    crate::history::attribute(shell, asked.call, &mut request);
+    crate::attribution::attribute(shell, asked.call, &mut request);
     crate::access::strict::apply_to(shell, asked.call, &mut request).await?;
     let is_local = request.durability == Durability::Local;
     let mut reply = match shell.backend.write(request).await? {
@@ -122,7 +124,8 @@ fn request_id(call: &Call) -> Result<String, Status> {
     Ok(hex::encode(random_bytes::<16>()?))
 }
 
-pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], Status> {
+/// Random bytes from the operating system.
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], Status> {
     let mut bytes = [0; N];
     let failed = |error| Status::new(500, "InternalError", format!("no randomness from the operating system: {error}"));
     getrandom::fill(&mut bytes).map_err(failed)?;

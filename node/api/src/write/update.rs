@@ -8,19 +8,18 @@ use serde_json::Value;
 use skein_crdt_state::{LeafPath, ObjectKey};
 use skein_kube::admission::{Prepared, storable};
 use skein_kube::status::Status;
-use skein_model::objects::data;
 use skein_model::request::WriteOp;
 
 use super::submit::{check_state_limit, edits, send_as};
 use super::{Change, pod, preview, taints};
-use crate::access::{escalate, strict};
-use crate::admit::{built_in, configured, pods, templates};
+use crate::admit::built_in;
+use crate::admit::steps::{self, WriteKind};
 use crate::answer::{Answer, add_warnings};
 use crate::backend::Rendered;
+use crate::derived;
 use crate::read::{self, object_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::shell::Shell;
-use crate::{copies, derived, limits, quotas, snapshots};
 
 /// An object after a write.
 #[derive(Debug)]
@@ -55,40 +54,16 @@ pub async fn update(
 ) -> Result<After, Status> {
     let resource = target.resource;
     Box::pin(built_in::mutate(shell, asked, target, Some(current), &mut prepared)).await?;
-    let Prepared { object: mut new, mut warnings, dry_run, .. } = prepared;
-    let Change { if_heads, notes, operation } = change;
-    // Warn only when this write causes the condition.
-    warnings.extend(
-        data::warning(resource.stored_kind, &new)
-            .filter(|_| data::warning(resource.stored_kind, &current.value).is_none())
-            .map(str::to_owned),
-    );
-    escalate::may_store(shell, &asked.call.caller.user, target, Some(&current.value), &new).await?;
-    Box::pin(pods::admit(shell, asked.call, target, Some(&current.value), &mut new)).await?;
-    if pod::lacks_document(target, current) {
-        Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
-        let prepared = Prepared { object: new, warnings, ..prepared };
-        return Box::pin(pod::update(shell, asked, target, current, prepared, Change { if_heads, notes, operation }))
-            .await;
+    let kind = kind_of(target, current)?;
+    let _quota_lock = Box::pin(steps::admit(shell, asked, target, kind, Some(current), &mut prepared)).await?;
+    if kind == WriteKind::PodMetadata {
+        return Box::pin(pod::update(shell, asked, target, current, prepared, change)).await;
     }
-    warnings.extend(strict::admit(shell, target, &new).await?);
+    let Change { if_heads, notes, operation } = change;
     let Some(key) = current.key.clone() else {
-        if derived::is_derived(resource, current) {
-            Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
-            let prepared = Prepared { object: new, warnings, ..prepared };
-            return derived::write_over(shell, asked, target, current, prepared, (notes, operation)).await;
-        }
-        return Err(Status::method_not_allowed(&format!("{} are reported, not written", resource.plural)));
+        return derived::write_over(shell, asked, target, current, prepared, (notes, operation)).await;
     };
-    warnings.extend(copies::admit(shell, target, Some(current), &new).await?);
-    warnings.extend(Box::pin(snapshots::warnings(shell, target, &current.value, &new)).await?);
-    limits::admit(shell, target, Some(current), &mut new).await?;
-    warnings.extend(configured::admit(shell, asked.call, target, Some(&*current.value), &mut new).await?);
-    // Before the turn at the quotas, which a webhook that hangs must not hold.
-    Box::pin(templates::admit(shell, asked.call, target, Some(&current.value), &mut new, dry_run)).await?;
-    Box::pin(built_in::validate(shell, asked, target, Some(current), &new)).await?;
-    let _turn = quotas::admit(shell, target, Some(current), &new).await?;
-    warnings.extend(Box::pin(crate::tenancy::admit(shell, asked.call, target, Some(current), &mut new)).await?);
+    let Prepared { object: mut new, mut warnings, dry_run, .. } = prepared;
     let mut old = storable(resource, &current.value);
     warnings.extend(keep_derived(&key, &old, &mut new));
     // The answer, if nothing is left to read after the write.
@@ -120,6 +95,18 @@ pub async fn update(
     let after = after.filter(|(after, _)| after.key.as_ref() == Some(&reply.key));
     let after = after.map(|(after, authored)| read::with_managed_fields(resource, &after, &authored));
     Ok(After { object: after.or(foreseen).unwrap_or_else(|| current.clone()), warnings })
+}
+
+fn kind_of(target: &Target, current: &Rendered) -> Result<WriteKind, Status> {
+    if pod::lacks_document(target, current) {
+        Ok(WriteKind::PodMetadata)
+    } else if current.key.is_some() {
+        Ok(WriteKind::Update)
+    } else if derived::is_derived(target.resource, current) {
+        Ok(WriteKind::OverrideDerived)
+    } else {
+        Err(Status::method_not_allowed(&format!("{} are reported, not written", target.resource.plural)))
+    }
 }
 
 /// How many replicas a ReplicaSet of a Deployment has follows from the Deployment.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use skein_values::copies::RESTORING_ANNOTATION;
 use skein_values::rank::Rank;
 use skein_values::url::encode;
+use skein_values::verb::Verb;
 
 use super::Restore;
 use super::plan::{Plan, Step, without_owners};
@@ -85,13 +86,8 @@ async fn return_relations(
     Ok(())
 }
 
-async fn call(
-    cluster: &dyn Cluster,
-    method: &'static str,
-    path: &str,
-    body: &Value,
-) -> std::result::Result<Value, Refusal> {
-    retried(|| cluster.call(method, path.to_owned(), body.clone())).await
+async fn call(cluster: &dyn Cluster, verb: Verb, path: &str, body: &Value) -> std::result::Result<Value, Refusal> {
+    retried(|| cluster.call(verb, path.to_owned(), body.clone())).await
 }
 
 async fn retried<'a>(
@@ -112,11 +108,12 @@ async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Re
         let job = Object { value, ..object.clone() };
         return cluster.create_completed(&job).await.map_err(|error| error.about(object.title()));
     }
-    let (method, path) = if step.exists { ("PUT", object.path()) } else { ("POST", object.collection.clone()) };
+    let (verb, path) =
+        if step.exists { (Verb::Replace, object.path()) } else { (Verb::Create, object.collection.clone()) };
     let path = format!("{path}{}", as_updater(object));
     let mut written = match &object.ran {
-        Some(ran) => retried(|| cluster.call_with_images(method, path.clone(), value.clone(), ran.clone())).await,
-        None => call(cluster, method, &path, &value).await,
+        Some(ran) => retried(|| cluster.call_with_images(verb, path.clone(), value.clone(), ran.clone())).await,
+        None => call(cluster, verb, &path, &value).await,
     };
     // Another Service may have taken its address or node ports since.
     for _ in ["address", "ports"] {
@@ -125,15 +122,15 @@ async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Re
             break;
         }
         report(format!("warning: {} gets another address or node port: {message}", object.title()));
-        written = call(cluster, method, &path, &value).await;
+        written = call(cluster, verb, &path, &value).await;
     }
     // A derived object, such as a built-in role or the account `default`, is overridden by an update.
     if let Err(Refusal { code: 409, .. }) = written {
-        written = call(cluster, "PUT", &object.path(), &value).await;
+        written = call(cluster, Verb::Replace, &object.path(), &value).await;
     }
     // The status of an object that still exists is newer than the backup's.
     if let (true, Some(status)) = (written.is_ok() && !step.exists, &object.status) {
-        written = call(cluster, "PATCH", &format!("{}/status", object.path()), &json!({"status": status})).await;
+        written = call(cluster, Verb::Patch, &format!("{}/status", object.path()), &json!({"status": status})).await;
     }
     written.map(drop).map_err(|refusal| Error::other(refusal).about(object.title()))
 }
@@ -151,7 +148,7 @@ async fn return_fields(cluster: &dyn Cluster, object: &Object, report: Report<'_
         return;
     }
     let patch = json!({"metadata": {"managedFields": object.managers}});
-    match call(cluster, "PATCH", &object.path(), &patch).await {
+    match call(cluster, Verb::Patch, &object.path(), &patch).await {
         // An object that was refused is named in the restore's error.
         Ok(_) | Err(Refusal { code: 404, .. }) => {}
         Err(why) => report(format!("warning: the next apply of {} may need --force-conflicts: {why}", object.title())),
@@ -182,7 +179,7 @@ async fn link_owners(cluster: &dyn Cluster, steps: &[Step<'_>], refused: &mut Ve
         let owners: Vec<Value> = object.owners().iter().filter_map(link).collect();
         if !owners.is_empty() {
             let patch = json!({"metadata": {"ownerReferences": owners}});
-            let patched = call(cluster, "PATCH", &object.path(), &patch).await;
+            let patched = call(cluster, Verb::Patch, &object.path(), &patch).await;
             refused.extend(patched.err().map(|refusal| Error::other(refusal).about(object.title())));
         }
     }
@@ -195,7 +192,10 @@ async fn restore_claim(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>
         if step.exists {
             return mark(cluster, claim, Value::Null).await;
         }
-        return call(cluster, "POST", &claim.collection, &without_owners(claim)).await.map(drop).map_err(Error::other);
+        return call(cluster, Verb::Create, &claim.collection, &without_owners(claim))
+            .await
+            .map(drop)
+            .map_err(Error::other);
     };
     match volume.form {
         Form::Image => restore_image(restore, cluster, step, volume).await?,
@@ -206,7 +206,7 @@ async fn restore_claim(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>
     }
     if step.exists {
         let patch = cluster.filled_mark(&restore.summary().name);
-        call(cluster, "PATCH", &claim.path(), &patch).await.map_err(Error::other)?;
+        call(cluster, Verb::Patch, &claim.path(), &patch).await.map_err(Error::other)?;
     }
     report(format!("{} is restored", volume.title()));
     Ok(())
@@ -215,7 +215,7 @@ async fn restore_claim(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>
 /// Sets the annotation that keeps a claim from getting an empty volume, or with `null` removes it.
 async fn mark(cluster: &dyn Cluster, claim: &Object, value: Value) -> Result<()> {
     let patch = json!({"metadata": {"annotations": {RESTORING_ANNOTATION: value}}});
-    call(cluster, "PATCH", &claim.path(), &patch).await.map(drop).map_err(Error::other)
+    call(cluster, Verb::Patch, &claim.path(), &patch).await.map(drop).map_err(Error::other)
 }
 
 async fn restore_image(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>, volume: &SavedVolume) -> Result<()> {
@@ -225,7 +225,7 @@ async fn restore_image(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>
     } else {
         let mut value = without_owners(claim);
         value["metadata"]["annotations"][RESTORING_ANNOTATION] = backup;
-        call(cluster, "POST", &claim.collection, &value).await.map_err(Error::other)?;
+        call(cluster, Verb::Create, &claim.collection, &value).await.map_err(Error::other)?;
     }
     let mut import = cluster.import(claim, volume.bytes).await?;
     let mut chunks = restore.repository.read(&restore.secret, volume.stored());
@@ -236,7 +236,7 @@ async fn restore_image(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>
     }
     blocking(move || import.finish().map_err(Error::other)).await?;
     for _ in 0..MAX_LOOKS {
-        let shown = call(cluster, "GET", &claim.path(), &Value::Null).await.map_err(Error::other)?;
+        let shown = call(cluster, Verb::Get, &claim.path(), &Value::Null).await.map_err(Error::other)?;
         if shown["status"]["phase"] == "Bound" {
             return mark(cluster, claim, Value::Null).await;
         }

@@ -7,6 +7,7 @@ use skein_users::credentials::RECORDS_NAME;
 use skein_values::image::{full_name, namespace_of};
 use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 use skein_values::rank::{Turn, quota_has_room};
+use skein_values::verb::Verb;
 
 use super::claims::{Homes, class_of, pin, pods_using, volume_of};
 use super::{Restore, needs};
@@ -251,7 +252,7 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
             plan.lines.push(format!("keep    {} ({why})", object.title()));
             continue;
         }
-        let tried = cluster.call("PUT", format!("{}?dryRun=All", object.path()), without_owners(&object)).await;
+        let tried = cluster.call(Verb::Replace, format!("{}?dryRun=All", object.path()), without_owners(&object)).await;
         let next = "delete it and restore again";
         tried.map_err(|refusal| Error::Other(format!("{} cannot be replaced: {refusal}; {next}", object.title())))?;
         plan.add(object, true, &format!(" ({fields})"));

@@ -80,7 +80,7 @@ async fn a_job_that_a_workload_waits_for_returns_as_it_ended_and_other_finished_
     for selection in [shop(), one("Deployment", "web"), one("", "web")] {
         let empty = Fake::empty();
         shelf.restore(&empty, &selection).await.unwrap();
-        assert_eq!(empty.log.take(), ["POST Deployment", "complete migrate", "POST Job"]);
+        assert_eq!(empty.log.take(), ["Create Deployment", "complete migrate", "Create Job"]);
     }
     assert!(shelf.restore(&source, &shop()).await.unwrap().is_empty(), "the Jobs are still there");
 }
@@ -93,7 +93,7 @@ async fn a_migration_runs_again_if_its_data_starts_empty() {
     let restore = Restore::open(shelf.repository.clone(), shelf.secret.clone(), None).await.unwrap();
     let restore = restore.allowing_empty(true);
     restore.apply(&empty, &restore.plan(&empty, &shop()).await.unwrap(), &drop).await.unwrap();
-    assert!(empty.log.take().contains(&"POST Job".to_owned()));
+    assert!(empty.log.take().contains(&"Create Job".to_owned()));
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn the_build_that_ran_returns_beside_a_newer_one_of_its_name_or_is_named_a
         shelf.attempt(&source, 1, Options { images: true, ..Options::default() }).await.0.unwrap();
         let lines = shelf.restore(&target, &shop()).await.unwrap();
         assert!(lines.len() == 2 && lines[1].starts_with("create  image web:ran-a"), "{lines:?}");
-        assert_eq!(target.log.take(), [&format!("layers of {saved_as}"), "POST Deployment with its images"]);
+        assert_eq!(target.log.take(), [&format!("layers of {saved_as}"), "Create Deployment with its images"]);
     }
 }
 
@@ -190,6 +190,6 @@ async fn a_restore_keeps_a_live_lock_and_a_policy_that_has_become_retain() {
     live.state.retained.insert("share".into());
     let lines = shelf.restore(&live, &Selection::All).await.unwrap().join("\n");
     assert!(lines.contains("keep    ConfigMap shop/leader") && lines.contains("the policy Retain"), "{lines}");
-    assert_eq!(live.log.take(), ["POST PersistentVolume"]);
+    assert_eq!(live.log.take(), ["Create PersistentVolume"]);
     assert_eq!(live.bodies.lock().unwrap()[0]["spec"]["persistentVolumeReclaimPolicy"], "Retain");
 }

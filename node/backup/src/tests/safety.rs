@@ -151,7 +151,7 @@ async fn a_claim_returns_with_its_persistent_volume_and_its_class() {
     shop.state.objects = vec![volume, object("PersistentVolumeClaim", "media", json!({}))];
     shelf.back_up(&shop, 0, None).await;
     shelf.restore(&empty, &Selection::Namespace("shop".into())).await.unwrap();
-    assert_eq!(empty.log.take(), ["POST PersistentVolumeClaim", "POST PersistentVolume"]);
+    assert_eq!(empty.log.take(), ["Create PersistentVolumeClaim", "Create PersistentVolume"]);
     assert_eq!(empty.bodies.lock().unwrap()[0]["spec"], json!({"storageClassName": "nfs", "volumeName": "share"}));
 }
 
@@ -165,7 +165,7 @@ async fn a_lost_claim_is_filled_in_place() {
     shop.state.objects = vec![Object::of(kind, json!({}), &lost).unwrap()];
     shop.log.take();
     assert!(shelf.restore(&shop, &one(kind, "www")).await.unwrap()[0].starts_with("fill"));
-    assert_eq!(shop.log.take(), ["adopt www=hello", "PATCH PersistentVolumeClaim/www"]);
+    assert_eq!(shop.log.take(), ["adopt www=hello", "Patch PersistentVolumeClaim/www"]);
 }
 
 #[tokio::test]
@@ -196,7 +196,7 @@ async fn fields_return_to_their_managers() {
     shop.state.objects[1].managers = managers.to_vec();
     shelf.back_up(&shop, 0, None).await;
     shelf.restore(&empty, &one("Secret", "login")).await.unwrap();
-    assert_eq!(empty.log.take(), ["POST Secret?fieldManager=my%20tool", "PATCH Secret/login"]);
+    assert_eq!(empty.log.take(), ["Create Secret?fieldManager=my%20tool", "Patch Secret/login"]);
     assert_eq!(empty.bodies.lock().unwrap()[1]["metadata"]["managedFields"], json!(managers));
 }
 

@@ -28,6 +28,16 @@ pub enum Protocol {
     Sctp,
 }
 
+impl std::fmt::Display for Protocol {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+            Self::Sctp => "sctp",
+        })
+    }
+}
+
 /// A pod's network. Answered by `Started` with the address as [`super::ContainerInfo::ip`], or by `StartFailed`. If it already exists, the
 /// runtime changes its address without restarting anything.
 #[derive(Debug, Clone, PartialEq, Eq)]

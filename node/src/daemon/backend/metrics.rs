@@ -5,11 +5,10 @@ use skein_gossip::Offence;
 use skein_net::{NetMetrics, Refusal};
 
 use super::Daemon;
-use crate::daemon::backups;
 
 impl Daemon {
     pub(super) async fn update_metrics(&self, metrics: &Metrics) {
-        let counted = self.ask(|node, _| {
+        let counted = self.core.query(|node, _| {
             let leadership = node.leadership();
             let leads = leadership.leader == Some(node.me());
             let refuses = usize::from(!node.status().disk.is_empty());
@@ -28,7 +27,9 @@ impl Daemon {
             metrics.is_quorate.set(u64::from(quorate));
             metrics.votes.set(u64::from(votes));
         }
-        if let Ok(at_ms) = self.ask(|node, _| backups::health(node).and_then(|health| health.last_good_ms)).await {
+        if let Ok(at_ms) =
+            self.core.query(|node, _| skein_backup_jobs::health(node).and_then(|health| health.last_good_ms)).await
+        {
             metrics.backup_last_success.set(at_ms.unwrap_or(0) / 1000);
         }
         measure_net(&self.net.metrics(), metrics);

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use skein_handle::Handle;
 use skein_model::fitness::{Failure, Part, coarse};
 use skein_model::objects::quantity::format_bytes;
 use skein_volumes::{COPIES_FOLDER, Host};
@@ -13,7 +14,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{Board, HUNG_AFTER, ROUND};
-use crate::daemon::backend::Daemon;
 
 /// How often a sound disk is written to: one with copies, whose pods must move within a minute, and any other. Each trial wears it.
 const WITH_COPIES_INTERVAL: Duration = Duration::from_secs(8);
@@ -50,7 +50,7 @@ struct Disk {
     is_short: bool,
 }
 
-pub(super) async fn watch(daemon: &Daemon, data_dir: &Path, board: &Board) {
+pub(super) async fn watch(handle: &Handle, data_dir: &Path, board: &Board) {
     let state = async {
         let mut disk = Disk::new(Part::StateDisk, "the disk of its data directory");
         loop {
@@ -65,14 +65,14 @@ pub(super) async fn watch(daemon: &Daemon, data_dir: &Path, board: &Board) {
     let engine = async {
         let mut disk = Disk::new(Part::EngineDisk, "the disk of its container engine");
         loop {
-            match daemon.runtime.engine_dir().filter(|dir| is_on_other_disk(dir, data_dir)) {
+            match handle.runtime.engine_dir().filter(|dir| is_on_other_disk(dir, data_dir)) {
                 Some(dir) => _ = disk.try_once(board, dir, None, false).await,
                 None => board.note(Part::EngineDisk, None, Instant::now()),
             }
             sleep(ROUND).await;
         }
     };
-    tokio::join!(state, engine, watch_copies(daemon.volumes.as_ref(), data_dir, board));
+    tokio::join!(state, engine, watch_copies(handle.volumes.as_ref(), data_dir, board));
 }
 
 async fn watch_copies(host: Option<&Host>, data_dir: &Path, board: &Board) {

@@ -5,16 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skein_api::backend::Stopped;
 use skein_core::node::Input;
+use skein_handle::Handle;
 use skein_model::fitness::{Failure, Part, Scarcity};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use crate::core_handle::Stopped;
-
 use super::{Board, ROUND, disks};
-use crate::daemon::backend::Daemon;
 
 /// With less memory available the machine is short of it, as for a kubelet.
 const LEAST_MEMORY_BYTES: u64 = 100 << 20;
@@ -25,14 +24,14 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Used = BTreeMap<Arc<str>, u64>;
 
-pub(super) async fn watch(daemon: &Daemon, data_dir: &Path, board: &Board) -> Result<(), Stopped> {
+pub(super) async fn watch(handle: &Handle, data_dir: &Path, board: &Board) -> Result<(), Stopped> {
     tokio::select! {
-        stopped = watch_memory(daemon, board) => stopped,
-        stopped = relieve_disks(daemon, data_dir, board) => stopped,
+        stopped = watch_memory(handle, board) => stopped,
+        stopped = relieve_disks(handle, data_dir, board) => stopped,
     }
 }
 
-async fn watch_memory(daemon: &Daemon, board: &Board) -> Result<(), Stopped> {
+async fn watch_memory(handle: &Handle, board: &Board) -> Result<(), Stopped> {
     let mut is_short = false;
     loop {
         sleep(ROUND).await;
@@ -44,19 +43,19 @@ async fn watch_memory(daemon: &Daemon, board: &Board) -> Result<(), Stopped> {
         let finding = is_short.then(|| (Failure::Short, "it has almost no memory available".to_owned()));
         board.note(Part::Memory, finding, Instant::now());
         let Some(short_bytes) = LEAST_MEMORY_BYTES.checked_sub(available) else { continue };
-        let Some(counters) = measured(daemon.runtime.usage()).await else { continue };
+        let Some(counters) = measured(handle.runtime.usage()).await else { continue };
         let used = add_up(counters.into_iter().map(|(id, counter)| (id.uid, counter.memory_bytes)));
-        daemon.core.input(Input::Scarce(Box::new(Scarcity { part: Part::Memory, short_bytes, used }))).await?;
+        handle.core.input(Input::Scarce(Box::new(Scarcity { part: Part::Memory, short_bytes, used }))).await?;
     }
 }
 
-async fn relieve_disks(daemon: &Daemon, data_dir: &Path, board: &Board) -> Result<(), Stopped> {
+async fn relieve_disks(handle: &Handle, data_dir: &Path, board: &Board) -> Result<(), Stopped> {
     // When each disk was last measured, and how short it was then.
     let mut last: BTreeMap<Part, (Instant, u64)> = BTreeMap::new();
     loop {
         sleep(ROUND).await;
         for (part, dir) in
-            [(Part::StateDisk, Some(data_dir.to_owned())), (Part::EngineDisk, daemon.runtime.engine_dir())]
+            [(Part::StateDisk, Some(data_dir.to_owned())), (Part::EngineDisk, handle.runtime.engine_dir())]
         {
             let failure = board.0.borrow().faults.get(&part).map(|(fault, _)| fault.failure);
             let Some(dir) = dir.filter(|_| matches!(failure, Some(Failure::Short | Failure::Full))) else {
@@ -70,11 +69,11 @@ async fn relieve_disks(daemon: &Daemon, data_dir: &Path, board: &Board) -> Resul
             if last.get(&part).is_some_and(is_steady) {
                 continue;
             }
-            let used = used_on(daemon, data_dir, part).await;
+            let used = used_on(handle, data_dir, part).await;
             last.insert(part, (Instant::now(), short_bytes));
             // The last eviction may have made room meanwhile.
             if let Some(short_bytes) = shortage(&dir).await {
-                daemon.core.input(Input::Scarce(Box::new(Scarcity { part, short_bytes, used }))).await?;
+                handle.core.input(Input::Scarce(Box::new(Scarcity { part, short_bytes, used }))).await?;
             }
         }
     }
@@ -86,16 +85,16 @@ async fn shortage(dir: &Path) -> Option<u64> {
 }
 
 /// What each pod has on a disk, without its claims.
-async fn used_on(daemon: &Daemon, data_dir: &Path, part: Part) -> Used {
+async fn used_on(handle: &Handle, data_dir: &Path, part: Part) -> Used {
     let mut used = Vec::new();
     if part == Part::StateDisk {
-        let runtime = daemon.runtime.clone();
+        let runtime = handle.runtime.clone();
         used.extend(measured(spawn_blocking(move || runtime.kept_by_pods())).await.into_iter().flatten());
     }
     let has_containers =
         |dir: &Path| dir.exists() && disks::is_on_other_disk(dir, data_dir) == (part == Part::EngineDisk);
-    if daemon.runtime.engine_dir().as_deref().is_some_and(has_containers) {
-        used.extend(measured(daemon.runtime.written_by_pods()).await.into_iter().flatten());
+    if handle.runtime.engine_dir().as_deref().is_some_and(has_containers) {
+        used.extend(measured(handle.runtime.written_by_pods()).await.into_iter().flatten());
     }
     add_up(used)
 }

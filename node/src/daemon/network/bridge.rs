@@ -18,6 +18,8 @@ use bytes::Bytes;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::Input;
 use skein_gossip::NodeId;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::network::Wanted;
 use skein_model::paths::Route;
 use skein_net::NetHandle;
 use skein_netplan::chooser::wire::{self, FRAME_HEAD_BYTES, MAX_RELAYED_BYTES};
@@ -29,9 +31,7 @@ use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::Wanted;
 use super::runtime_dir::NetworkDirectory;
-use crate::core_handle::CoreHandle;
 
 /// How often the links' routes and the process's report are read, once there are far peers.
 const ROUTES_INTERVAL: Duration = Duration::from_millis(100);

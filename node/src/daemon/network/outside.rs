@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use skein_core::node::Input;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::network::Wanted;
 use skein_netplan::plan::LanAddress;
 use skein_netplan::planner::Observed;
 use skein_network::lan::Addresses;
 use tokio::sync::watch;
 use tracing::info;
 
-use super::{Stop, Wanted, ingress};
-use crate::core_handle::CoreHandle;
+use super::Stop;
 
 /// Never returns, so that the caller decides when the addresses are given up.
 pub(super) async fn watch(
@@ -18,7 +19,7 @@ pub(super) async fn watch(
     addresses: &mut Addresses,
     mut stopping: watch::Receiver<Option<Stop>>,
     mut wanted: watch::Receiver<Wanted>,
-    mut proxy: watch::Receiver<Arc<ingress::Report>>,
+    mut proxy: watch::Receiver<Arc<skein_ingress::Report>>,
 ) {
     let (mut arp_states, mut reported) = (addresses.arp_states(), Observed::default());
     let mut is_cut_off = wanted.borrow().is_cut_off.subscribe();

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use skein_core::node::Input;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::network::Wanted;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
-
-use super::Wanted;
-use crate::core_handle::CoreHandle;
 
 /// The probe interval.
 const ASK_EVERY: Duration = Duration::from_secs(10);

@@ -1,6 +1,6 @@
 //! A non-member's requests to an inviting member: admission, invitation lookup and the steps of the key exchange.
 
-use skein_node::joining::fuzz;
+use skein_members::joining::fuzz;
 
 use super::Target;
 

@@ -1,8 +1,8 @@
 //! Streams: SPDY from clients, sessions from peers, WebSocket channels.
 
 use bytes::Bytes;
-use skein_api::streams::frame::FrameReader;
-use skein_api::streams::{channels, spdy};
+use skein_api::sessions::frame::FrameReader;
+use skein_api::sessions::{channels, spdy};
 
 use super::Target;
 

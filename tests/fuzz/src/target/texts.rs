@@ -1,13 +1,13 @@
 //! Short strings: URLs with their queries and selectors, times and quantities, join tokens.
 
-use skein_api::backend::TokenRole;
 use skein_api::paths;
 use skein_kube::field_selector::FieldSelector;
 use skein_kube::resource;
 use skein_kube::selector::LabelSelector;
 use skein_kube::{negotiate, query, time};
-use skein_node::daemon::token::JoinToken;
-use skein_node::joining::Code;
+use skein_members::joining::Code;
+use skein_members::token::JoinToken;
+use skein_model::request::TokenRole;
 
 use super::Target;
 

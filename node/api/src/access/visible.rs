@@ -1,0 +1,110 @@
+//! What a user may see of other namespaces, in lists and in messages.
+
+use std::collections::BTreeMap;
+
+use axum::http::{HeaderValue, header};
+use skein_kube::authorize::{Policy, User};
+use skein_kube::resource::{INGRESSES, NAMESPACES, PODS, Resource, SERVICES};
+use skein_kube::status::Status;
+use skein_netplan::exposure::without_foreign_names;
+
+use crate::access;
+use crate::answer::Answer;
+use crate::backend::Stopped;
+use crate::shell::Shell;
+
+/// What a user may list, remembered by kind and namespace.
+pub struct Rights<'a> {
+    pub policy: &'a Policy,
+    pub user: &'a User,
+    known: BTreeMap<(&'static str, String), bool>,
+}
+
+impl<'a> Rights<'a> {
+    #[must_use]
+    pub fn of(policy: &'a Policy, user: &'a User) -> Self {
+        Rights { policy, user, known: BTreeMap::new() }
+    }
+
+    pub fn may_list(&mut self, resource: &'static Resource, namespace: &str) -> bool {
+        let allows = || self.policy.allows(self.user, &access::on(resource, "list", namespace, "", None)).is_some();
+        *self.known.entry((resource.stored_kind, namespace.to_owned())).or_insert_with(allows)
+    }
+
+    /// A message without the names of Services and Ingresses that are not visible, such as the one that has a port.
+    pub fn see_text(&mut self, text: &str) -> String {
+        without_foreign_names(text, |kind, namespace| {
+            self.may_list(if kind == SERVICES.kind_name { &SERVICES } else { &INGRESSES }, namespace)
+        })
+    }
+}
+
+/// Lines without the names of other namespaces' objects that the user may not list.
+pub async fn visible_lines(shell: &Shell, user: &User, lines: &[String]) -> Result<Vec<String>, Status> {
+    let known = shell.known.now(&*shell.backend).await?;
+    let mut rights = Rights::of(&known.policy, user);
+    Ok(lines.iter().map(|line| rights.see_text(line)).collect())
+}
+
+/// The same for the warnings or the refusal of a write.
+pub(crate) async fn hide_others(
+    shell: &Shell,
+    user: &User,
+    outcome: &mut Result<Answer, Status>,
+) -> Result<(), Stopped> {
+    let known = shell.known.now(&*shell.backend).await?;
+    let mut rights = Rights::of(&known.policy, user);
+    match outcome {
+        Ok(answer) => {
+            for (_, value) in answer.headers_mut().iter_mut().filter(|(name, _)| *name == header::WARNING) {
+                let seen = rights.see_text(&String::from_utf8_lossy(value.as_bytes()));
+                *value = HeaderValue::from_str(&seen).unwrap_or(HeaderValue::from_static("299 - \"\""));
+            }
+        }
+        Err(Status { message, details, .. }) => {
+            let causes = details.iter_mut().flat_map(|details| &mut details.causes).map(|cause| &mut cause.message);
+            causes.chain([message]).for_each(|text| *text = rights.see_text(text));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a user who may list pods in no namespace.
+pub async fn permit_pod_reader(shell: &Shell, user: &User) -> Result<(), Status> {
+    let backend = &*shell.backend;
+    let known = shell.known.now(backend).await?;
+    let mut rights = Rights::of(&known.policy, user);
+    if !rights.may_list(&PODS, "") {
+        let namespaces = backend.list(NAMESPACES.kind(), None).await?;
+        if !namespaces
+            .iter()
+            .filter_map(|one| one.value["metadata"]["name"].as_str())
+            .any(|name| rights.may_list(&PODS, name))
+        {
+            access::permit(shell, user, &access::on(&PODS, "list", "", "", None)).await?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The rights of a user who may list all that is in `class`, and nothing else.
+    fn of_student(test: impl FnOnce(&mut Rights<'_>)) {
+        let known = [&SERVICES, &INGRESSES, &PODS].map(|it| ((it.stored_kind, "class".to_owned()), true)).into();
+        test(&mut Rights { policy: &Policy::default(), user: &User::new("ann", []), known });
+    }
+
+    #[test]
+    fn a_message_names_only_the_services_and_ingresses_that_its_reader_may_list() {
+        of_student(|rights| {
+            let seen =
+                rights.see_text("Port 80: Service exam/grader has it, and Ingress exam/a. Service class/web waits.");
+            let expected = "Port 80: Service (of another namespace) has it, and Ingress (of another namespace). \
+                            Service class/web waits.";
+            assert_eq!(seen, expected);
+        });
+    }
+}

@@ -1,0 +1,137 @@
+//! The admission of a built-in object: one list of steps, for creates and updates, by clients and by the daemon.
+//!
+//! 1. The object comes here valid, and as the mutating webhooks have left it.
+//! 2. Steps that fill in defaults come before those that judge, so that what is judged is what is stored.
+//! 3. Webhooks come before the quota, whose lock a webhook that hangs must not hold.
+//! 4. A Service gets its address after the quota, so that a refused one takes none.
+
+use serde_json::Value;
+use skein_kube::admission::Prepared;
+use skein_kube::status::Status;
+use skein_model::objects::data;
+use tokio::sync::MutexGuard;
+
+use self::WriteKind::{Create, OverrideDerived, PodMetadata, Update};
+use super::{built_in, configured, pods, templates};
+use crate::access::{escalate, pod_account, strict};
+use crate::backend::Rendered;
+use crate::routes::{ApiRequest, Target};
+use crate::shell::Shell;
+use crate::{claims, copies, limits, quotas, services, tenancy, token_secrets, too_early};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    Create,
+    Update,
+    /// An update of a pod that has no document of its own.
+    PodMetadata,
+    /// An update of an object that exists without being stored.
+    OverrideDerived,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    HostData,
+    SigningRequester,
+    Escalation,
+    PodAccount,
+    ClaimClass,
+    ReplicatedVolumes,
+    Advisers,
+    LimitRanges,
+    WebhookConfigurations,
+    PodSecurity,
+    PodTemplates,
+    WebhooksAndPolicies,
+    Quota,
+    TenancyAndAddresses,
+    MissingNetwork,
+    OlderNodes,
+    TokenSecret,
+    Consistency,
+}
+
+const ALL: &[WriteKind] = &[Create, Update, PodMetadata, OverrideDerived];
+const STORED: &[WriteKind] = &[Create, Update];
+
+/// The steps in their order, each with the writes that pass it.
+const STEPS: &[(Step, &[WriteKind])] = &[
+    (Step::HostData, ALL),
+    (Step::SigningRequester, &[Create]),
+    (Step::Escalation, ALL),
+    (Step::PodAccount, &[Create]),
+    (Step::ClaimClass, &[Create]),
+    (Step::ReplicatedVolumes, STORED),
+    (Step::Advisers, &[Update]),
+    (Step::LimitRanges, STORED),
+    (Step::WebhookConfigurations, STORED),
+    (Step::PodSecurity, ALL),
+    (Step::PodTemplates, STORED),
+    (Step::WebhooksAndPolicies, ALL),
+    (Step::Quota, STORED),
+    (Step::TenancyAndAddresses, STORED),
+    (Step::MissingNetwork, &[Create]),
+    (Step::OlderNodes, &[Create]),
+    (Step::TokenSecret, &[Create]),
+    (Step::Consistency, &[Create, Update, OverrideDerived]),
+];
+
+/// Admits a write, and adds to its object and its warnings. The caller holds the result, the lock of a quota, until it has written.
+pub(crate) async fn admit<'s>(
+    shell: &'s Shell,
+    request: &ApiRequest<'_>,
+    target: &Target,
+    kind: WriteKind,
+    current: Option<&Rendered>,
+    prepared: &mut Prepared,
+) -> Result<Option<MutexGuard<'s, ()>>, Status> {
+    let Prepared { object: new, warnings, dry_run, .. } = prepared;
+    let call = request.call;
+    let user = &call.caller.user;
+    let resource = target.resource;
+    let old = current.map(|current| &*current.value);
+    let mut quota_lock = None;
+    for (step, kinds) in STEPS {
+        if !kinds.contains(&kind) {
+            continue;
+        }
+        match step {
+            Step::HostData => warnings.extend(host_data(target, old, new)),
+            Step::SigningRequester => skein_kube::signing::name_requester(resource, new, &user.name, &user.groups),
+            Step::Escalation => escalate::may_store(shell, user, target, old, new).await?,
+            Step::PodAccount => pod_account::is_there(shell, target, new).await?,
+            Step::ClaimClass => warnings.extend(claims::admit(shell, target, new).await?),
+            Step::ReplicatedVolumes => warnings.extend(copies::admit(shell, target, current, new).await?),
+            Step::Advisers => warnings.extend(advice(shell, target, old, new).await?),
+            Step::LimitRanges => limits::admit(shell, target, current, new).await?,
+            Step::WebhookConfigurations => warnings.extend(configured::admit(shell, call, target, old, new).await?),
+            Step::PodSecurity => pods::admit(shell, call, target, old, new).await?,
+            Step::PodTemplates => templates::admit(shell, call, target, old, new, *dry_run).await?,
+            Step::WebhooksAndPolicies => built_in::validate(shell, request, target, current, new).await?,
+            Step::Quota if call.context.is_replacement => {}
+            Step::Quota => quota_lock = quotas::admit(shell, target, current, new).await?,
+            Step::TenancyAndAddresses => warnings.extend(tenancy::admit(shell, call, target, current, new).await?),
+            Step::MissingNetwork => warnings.extend(services::without_network(shell, resource).await?),
+            Step::OlderNodes => warnings.extend(too_early::warning(shell, target).await?),
+            Step::TokenSecret => warnings.extend(token_secrets::warning(shell, target, new).await?),
+            Step::Consistency => warnings.extend(strict::admit(shell, target, new).await?),
+        }
+    }
+    Ok(quota_lock)
+}
+
+/// Only the write that causes the condition is warned of it.
+fn host_data(target: &Target, old: Option<&Value>, new: &Value) -> Option<String> {
+    let warning = |object| data::warning(target.resource.stored_kind, object);
+    warning(new).filter(|_| old.and_then(warning).is_none()).map(str::to_owned)
+}
+
+async fn advice(shell: &Shell, target: &Target, old: Option<&Value>, new: &Value) -> Result<Vec<String>, Status> {
+    let mut warnings = Vec::new();
+    if let Some((table, old)) = shell.table().zip(old) {
+        for adviser in &table.advisers {
+            warnings.extend(adviser.warnings(target, old, new).await?);
+        }
+    }
+    Ok(warnings)
+}

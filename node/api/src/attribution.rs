@@ -1,0 +1,75 @@
+//! Gives each write its operation in the history.
+
+use std::net::SocketAddr;
+use std::sync::PoisonError;
+
+use axum::http::header;
+use skein_images::Author;
+use skein_model::request::{WriteOp, WriteRequest};
+use skein_model::session::{Client, Session, is_recorded};
+
+use crate::shell::{Call, Origin, Shell, now_ms};
+use crate::writer::Attribution;
+
+/// The header by which kubectl, skein's commands and the page name a command.
+pub(crate) const SESSION_HEADER: &str = "kubectl-session";
+
+/// Makes a write one of a user, and of that user's operation.
+pub(crate) fn sign(shell: &Shell, author: &Author, request: &mut WriteRequest) {
+    let Author { user, agent, session } = author;
+    request.user.clone_from(user);
+    let client = Client { user, agent, header: session.as_deref(), computer: None, connection: None };
+    let session = session_of(shell, client);
+    request.request_id.extend(session.map(|session| format!("\t{session}")));
+}
+
+/// Ends the operation that lasts as long as a client's connection, if there is one.
+pub(crate) fn end_connection(shell: &Shell, from: SocketAddr) {
+    shell.operations.lock().unwrap_or_else(PoisonError::into_inner).end_connection(from);
+}
+
+fn session_of(shell: &Shell, client: Client<'_>) -> Option<Session> {
+    shell.operations.lock().unwrap_or_else(PoisonError::into_inner).of(&shell.backend.me(), client, now_ms())
+}
+
+/// What stands for the caller's computer. That of a node is the same over its socket, on loopback and at its address.
+pub fn computer_of(shell: &Shell, call: &Call) -> String {
+    let address = match call.origin {
+        Origin::Network(from) if !from.ip().to_canonical().is_loopback() => from.ip().to_canonical().to_string(),
+        _ => {
+            let url = (shell.server_url)();
+            let own = url.trim_start_matches("https://").parse::<SocketAddr>();
+            own.map_or(url, |own| own.ip().to_string())
+        }
+    };
+    Session::computer_at(&address)
+}
+
+/// Adds its hidden fields to a write, and its session if a person makes it.
+pub(crate) fn attribute(shell: &Shell, call: &Call, request: &mut WriteRequest) {
+    request.request_id.retain(|letter| letter != '\t');
+    let notes = &call.context.notes;
+    if let WriteOp::Create { edits, .. } | WriteOp::Edit { edits, .. } = &mut request.op {
+        edits.retain(|edit| notes.iter().all(|note| note.path != edit.path));
+        edits.extend(notes.iter().cloned());
+    }
+    let session = match &call.context.attribution {
+        Attribution::Author(author) => return sign(shell, author, request),
+        Attribution::Undo { session, manager } => {
+            (request.manager, request.operation) = manager.clone();
+            session.clone()
+        }
+        Attribution::Caller if call.context.is_exempt || call.path().ends_with("/status") || call.path().is_empty() => {
+            None
+        }
+        Attribution::Caller if !request.op.name().is_some_and(|name| is_recorded(name.kind())) => None,
+        Attribution::Caller => {
+            let connection = if let Origin::Network(from) = call.origin { Some(from) } else { None };
+            let agent = call.header(header::USER_AGENT.as_str()).unwrap_or("");
+            let computer = computer_of(shell, call);
+            let header = call.header(SESSION_HEADER);
+            session_of(shell, Client { user: &request.user, agent, header, computer: Some(&computer), connection })
+        }
+    };
+    request.request_id.extend(session.map(|session| format!("\t{session}")));
+}

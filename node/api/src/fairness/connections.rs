@@ -1,0 +1,345 @@
+//! Connection limits. Unauthenticated connections are limited per address, in total and in lifetime; authenticated ones
+//! per user, per address and in total. At a limit, a new connection evicts the oldest of the heaviest client, so no
+//! client can starve others. The API authenticates.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use skein_gossip::fair_pool::{FairPool, Full};
+use skein_kube::authorize::User;
+use tokio_util::sync::CancellationToken;
+
+/// The maximum number of open connections, for authenticated TLS and for the socket each. At the limit, a new TLS
+/// connection evicts another; a new socket connection is closed.
+pub const CONNECTIONS_LIMIT: usize = 2000;
+/// The maximum number of open connections that have not yet carried an authenticated request.
+pub const UNAUTHENTICATED_LIMIT: usize = 1024;
+/// The same from one address.
+pub const UNAUTHENTICATED_OF_ADDRESS_LIMIT: usize = 256;
+/// How long a connection may go on without such a request.
+pub const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
+/// How many connections of authenticated clients one address may have. A thousand watches from one machine are no
+/// attack, and others must find room within [`CONNECTIONS_LIMIT`].
+pub const CONNECTIONS_OF_ADDRESS_LIMIT: usize = 1500;
+/// How many connections one user may have who is no administrator.
+pub const CONNECTIONS_OF_USER_LIMIT: usize = CONNECTIONS_LIMIT / 4;
+
+/// All connections over the network.
+#[derive(Debug)]
+pub struct ConnectionLimits(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    places: FairPool<IpAddr, u64>,
+    unauthenticated: BTreeMap<u64, Arc<SharedState>>,
+    /// Authenticated connections, oldest first.
+    known: BTreeMap<u64, Authenticated>,
+    next: u64,
+}
+
+#[derive(Debug)]
+struct Authenticated {
+    user: Arc<str>,
+    is_master: bool,
+    address: IpAddr,
+    open: Arc<SharedState>,
+}
+
+/// State shared with the task that serves a connection.
+#[derive(Debug, Default)]
+struct SharedState {
+    /// Cancelled on eviction.
+    out: CancellationToken,
+    why: OnceLock<&'static str>,
+    /// How many requests are being answered, watches among them.
+    busy: AtomicUsize,
+}
+
+/// A connection's permit, released on drop.
+#[derive(Debug)]
+pub struct ConnectionPermit {
+    limits: Arc<ConnectionLimits>,
+    id: u64,
+    address: IpAddr,
+    open: Arc<SharedState>,
+    is_authenticated: AtomicBool,
+}
+
+/// Marks a request as in flight until dropped.
+#[derive(Debug)]
+pub struct InFlight(Arc<SharedState>);
+
+/// The connection limit is reached for this client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TooManyConnections;
+
+impl ConnectionLimits {
+    /// Without connections.
+    #[must_use]
+    pub fn new() -> Arc<Self> {
+        let places = FairPool::new(UNAUTHENTICATED_OF_ADDRESS_LIMIT, UNAUTHENTICATED_LIMIT);
+        Arc::new(Self(Mutex::new(State { places, unauthenticated: BTreeMap::new(), known: BTreeMap::new(), next: 0 })))
+    }
+
+    /// Admits a connection.
+    pub fn enter(self: &Arc<Self>, address: IpAddr) -> Arc<ConnectionPermit> {
+        let mut state = self.lock();
+        let (id, open) = (state.next, Arc::<SharedState>::default());
+        state.next += 1;
+        state.unauthenticated.insert(id, open.clone());
+        if let Some((gone, why)) = state.places.insert(id, address)
+            && let Some(gone) = state.unauthenticated.remove(&gone)
+        {
+            gone.evict(if why == Full::All { "guests" } else { "guests-of-address" });
+        }
+        Arc::new(ConnectionPermit { limits: self.clone(), id, address, open, is_authenticated: AtomicBool::new(false) })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Evicts connections as needed to fit one more for this user.
+    fn make_room(&mut self, user: &User, address: IpAddr) -> Result<(), TooManyConnections> {
+        let own = |known: &Authenticated| *known.user == *user.name;
+        if !user.is_master() && self.count(own) >= CONNECTIONS_OF_USER_LIMIT {
+            // The user's own oldest connection is evicted even if busy.
+            let gone = self.oldest(own).ok_or(TooManyConnections)?;
+            self.send_away(gone, "connections-of-user");
+        }
+        let here = |known: &Authenticated| known.address == address;
+        if self.count(here) >= CONNECTIONS_OF_ADDRESS_LIMIT {
+            let gone = self.spare(user, here).ok_or(TooManyConnections)?;
+            self.send_away(gone, "connections-of-address");
+        }
+        if self.known.len() >= CONNECTIONS_LIMIT {
+            let gone = self.spare(user, |_| true).ok_or(TooManyConnections)?;
+            self.send_away(gone, "connections");
+        }
+        Ok(())
+    }
+
+    fn count(&self, which: impl Fn(&Authenticated) -> bool) -> usize {
+        self.known.values().filter(|known| which(known)).count()
+    }
+
+    /// The oldest idle matching connection, or else the oldest matching one.
+    fn oldest(&self, which: impl Fn(&Authenticated) -> bool) -> Option<u64> {
+        let mut of = self.known.iter().filter(|(_, known)| which(known));
+        let first = of.clone().next();
+        of.find(|(_, known)| known.is_idle()).or(first).map(|(id, _)| *id)
+    }
+
+    /// Picks a connection to evict for `user`: the oldest of the user with the most. Spares busy connections of
+    /// administrators, and of users who have no more than `user` would then have.
+    fn spare(&self, user: &User, which: impl Fn(&Authenticated) -> bool) -> Option<u64> {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for known in self.known.values().filter(|known| which(known)) {
+            *counts.entry(&known.user).or_default() += 1;
+        }
+        let own = counts.get(user.name.as_str()).copied().unwrap_or(0);
+        let count_of = |known: &Authenticated| counts.get(&*known.user).copied().unwrap_or(0);
+        let may_go =
+            |known: &Authenticated| which(known) && (known.is_idle() || !known.is_master && count_of(known) > own + 1);
+        let most = self.known.values().filter(|known| may_go(known)).max_by_key(|known| count_of(known))?;
+        self.oldest(|known| known.user == most.user && may_go(known))
+    }
+
+    fn send_away(&mut self, id: u64, why: &'static str) {
+        if let Some(gone) = self.known.remove(&id) {
+            gone.open.evict(why);
+        }
+    }
+}
+
+impl Authenticated {
+    fn is_idle(&self) -> bool {
+        self.open.busy.load(Ordering::Relaxed) == 0
+    }
+}
+
+impl SharedState {
+    fn evict(&self, why: &'static str) {
+        // The first reason wins.
+        let _ = self.why.set(why);
+        self.out.cancel();
+    }
+}
+
+impl ConnectionPermit {
+    /// Marks the connection as authenticated. It no longer times out, but can still be evicted.
+    ///
+    /// # Errors
+    /// When the limit is reached; the connection then stays unauthenticated.
+    pub fn mark_authenticated(&self, user: &User) -> Result<(), TooManyConnections> {
+        if self.is_authenticated.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut state = self.limits.lock();
+        // Another request on the same connection may have been faster.
+        if self.is_authenticated.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        state.make_room(user, self.address)?;
+        self.is_authenticated.store(true, Ordering::Relaxed);
+        state.places.remove(&self.id);
+        state.unauthenticated.remove(&self.id);
+        let (name, is_master) = (user.name.as_str().into(), user.is_master());
+        let known = Authenticated { user: name, is_master, address: self.address, open: self.open.clone() };
+        state.known.insert(self.id, known);
+        Ok(())
+    }
+
+    /// A request is being answered until what this returns is dropped.
+    pub fn busy(&self) -> InFlight {
+        self.open.busy.fetch_add(1, Ordering::Relaxed);
+        InFlight(self.open.clone())
+    }
+
+    /// Waits until the connection must close. Returns the reason as a metric label.
+    pub async fn evicted(&self) -> &'static str {
+        let out = self.open.out.cancelled();
+        tokio::pin!(out);
+        tokio::select! {
+            () = &mut out => {}
+            () = tokio::time::sleep(UNAUTHENTICATED_LIFETIME) => {
+                if !self.is_authenticated.load(Ordering::Relaxed) {
+                    return "guest-stayed";
+                }
+                out.await;
+            }
+        }
+        self.open.why.get().copied().unwrap_or("connections")
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        let mut state = self.limits.lock();
+        state.places.remove(&self.id);
+        state.unauthenticated.remove(&self.id);
+        state.known.remove(&self.id);
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.0.busy.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use skein_kube::authorize::MASTERS;
+
+    fn address(n: usize) -> IpAddr {
+        [10, 0, 0, u8::try_from(n).unwrap()].into()
+    }
+
+    fn user(name: &str) -> User {
+        User::new(name, [])
+    }
+
+    fn admin() -> User {
+        User::new("admin", [MASTERS.to_owned()])
+    }
+
+    fn enter(limits: &Arc<ConnectionLimits>, from: usize, user: &User) -> Option<Arc<ConnectionPermit>> {
+        let permit = limits.enter(address(from));
+        permit.mark_authenticated(user).ok().map(|()| permit)
+    }
+
+    fn staying(permits: &[Arc<ConnectionPermit>]) -> usize {
+        permits.iter().filter(|permit| !permit.open.out.is_cancelled()).count()
+    }
+
+    #[test]
+    fn one_machine_may_hold_a_thousand_watches_and_ask_beside_them_and_others_have_room() {
+        let limits = ConnectionLimits::new();
+        let watches: Vec<_> = (0..1000).map(|_| enter(&limits, 1, &admin()).unwrap()).collect();
+        let busy: Vec<_> = watches.iter().map(|permit| permit.busy()).collect();
+        // More connections of the same machine than it may have: those go that answer nothing.
+        let requests: Vec<_> = (0..1000).map(|_| enter(&limits, 1, &admin()).unwrap()).collect();
+        assert_eq!((staying(&watches), staying(&requests)), (1000, CONNECTIONS_OF_ADDRESS_LIMIT - 1000));
+        assert!(enter(&limits, 1, &user("alice")).is_some());
+        assert_eq!(staying(&watches), 1000);
+        const { assert!(CONNECTIONS_LIMIT - CONNECTIONS_OF_ADDRESS_LIMIT >= 500) };
+        drop(busy);
+    }
+
+    #[test]
+    fn one_user_has_a_share_of_the_connections_wherever_they_come_from() {
+        let limits = ConnectionLimits::new();
+        let first = enter(&limits, 1, &user("pod")).unwrap();
+        let answered = first.busy();
+        let held: Vec<_> = (0..2 * CONNECTIONS_LIMIT).map(|n| enter(&limits, n % 200, &user("pod")).unwrap()).collect();
+        assert_eq!(staying(&held) + 1, CONNECTIONS_OF_USER_LIMIT, "its own oldest make room, idle ones first");
+        assert!(!first.open.out.is_cancelled());
+        assert_eq!(limits.lock().known.len(), CONNECTIONS_OF_USER_LIMIT);
+        drop(answered);
+    }
+
+    #[test]
+    fn users_who_hold_all_connections_keep_nobody_out() {
+        let limits = ConnectionLimits::new();
+        let (mut held, mut busy) = (Vec::new(), Vec::new());
+        for n in 0..CONNECTIONS_LIMIT {
+            let permit = enter(&limits, n % 200, &user(&format!("pod-{}", n % 4))).unwrap();
+            busy.push(permit.busy());
+            held.push(permit);
+        }
+        // Nothing is idle, and still there is room for a user with fewer connections.
+        let alice: Vec<_> = (0..100).map(|_| enter(&limits, 7, &user("alice")).unwrap()).collect();
+        let root: Vec<_> = (0..100).map(|_| enter(&limits, 7, &admin()).unwrap()).collect();
+        assert_eq!((staying(&alice), staying(&root), staying(&held)), (100, 100, CONNECTIONS_LIMIT - 200));
+        assert_eq!(limits.lock().known.len(), CONNECTIONS_LIMIT);
+        drop((held, busy, alice, root));
+        assert_eq!(limits.lock().known.len(), 0);
+    }
+
+    #[test]
+    fn those_who_have_alike_do_not_push_each_other_out_while_they_are_answered() {
+        let limits = ConnectionLimits::new();
+        let mut held = Vec::new();
+        for n in 0..CONNECTIONS_LIMIT {
+            let permit = enter(&limits, n % 200, &user(&format!("user-{n}"))).unwrap();
+            held.push((permit.busy(), permit));
+        }
+        let late = limits.enter(address(1));
+        assert_eq!(late.mark_authenticated(&user("late")), Err(TooManyConnections));
+        drop(held.pop());
+        assert_eq!(late.mark_authenticated(&user("late")), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn the_oldest_of_an_address_makes_room_and_who_is_known_stays() {
+        let limits = ConnectionLimits::new();
+        let known = enter(&limits, 1, &user("alice")).unwrap();
+        let first = limits.enter(address(1));
+        let others: Vec<_> = (0..UNAUTHENTICATED_OF_ADDRESS_LIMIT).map(|_| limits.enter(address(1))).collect();
+        assert_eq!(first.evicted().await, "guests-of-address");
+        assert_eq!(staying(&others), others.len());
+        assert!(!known.open.out.is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn when_all_places_are_taken_a_newcomer_gets_that_of_the_oldest_of_who_has_most() {
+        let limits = ConnectionLimits::new();
+        let from = |n: usize| address(if n.is_multiple_of(3) { 1 } else { n % 50 });
+        let held: Vec<_> = (0..UNAUTHENTICATED_LIMIT).map(|n| limits.enter(from(n))).collect();
+        // Of the address that has most, places were given up before all were taken.
+        let newcomer: Vec<_> = (0..150).map(|_| limits.enter(address(99))).collect();
+        assert_eq!(staying(&newcomer), newcomer.len());
+        let gone: Vec<_> = held.iter().filter(|permit| permit.open.out.is_cancelled()).collect();
+        assert!(!gone.is_empty() && gone.iter().all(|permit| permit.address == address(1)));
+        assert!(limits.lock().places.len() <= UNAUTHENTICATED_LIMIT);
+    }
+}

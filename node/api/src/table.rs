@@ -1,0 +1,268 @@
+//! The table of skein's own routes. Features fill it, and the API checks each row's rights before its handler runs.
+//!
+//! 1. A row cannot be made without its [`Access`], so no route is open because a list has forgotten it.
+//! 2. Rights are checked before the method, so that a caller without them learns nothing of a route.
+//! 3. A node that has lost its state answers 503, unless the row says otherwise. Clients would mistake empty lists for deletions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, Method, Request, StatusCode};
+use futures::future::BoxFuture;
+use serde::Serialize;
+use serde_json::Value;
+use skein_kube::status::Status;
+use skein_model::request::LOST_STATE;
+use skein_pki::token::API_AUDIENCE;
+
+use crate::access::credential::Credential;
+use crate::access::{self, Caller, visible};
+use crate::answer::{Answer, json_answer};
+use crate::routes::Target;
+use crate::shell::{Call, Origin, REQUEST_LIMIT, Shell};
+
+/// How long a [slow](Route::slow) request may take until the response headers.
+const SLOW_TIMEOUT: Duration = Duration::from_hours(24);
+
+/// Who may use a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Only callers on the node's own socket: it gives out secrets, or acts on this machine or its membership.
+    Socket,
+    /// Whoever RBAC allows this method on this URL.
+    Url,
+    /// Whoever may list pods in some namespace. The handler leaves out the other namespaces.
+    PodReader,
+    /// Every user. The handler checks the caller's rights to each object that it reads or writes.
+    User,
+}
+
+/// What a handler returns.
+pub type Reply<'a> = BoxFuture<'a, Result<Answer, Status>>;
+/// Answers a request of type `R`, given its feature's state.
+pub type Handler<S, R> = for<'a> fn(&'a S, &'a Arc<Shell>, R) -> Reply<'a>;
+/// Answers a request whose body has been read.
+pub type CallHandler<S> = for<'a> fn(&'a S, &'a Arc<Shell>, &'a Call) -> Reply<'a>;
+type Boxed<S, R> = Box<dyn Fn(S, Arc<Shell>, R) -> Reply<'static> + Send + Sync>;
+
+/// Answers with 200 and the result as JSON.
+pub fn json_reply<'a, T: Serialize>(result: impl Future<Output = Result<T, Status>> + Send + 'a) -> Reply<'a> {
+    Box::pin(async move { Ok(json_answer(StatusCode::OK, &result.await?)) })
+}
+
+/// A user's request whose body has not been read, and has no limit.
+pub struct Upload {
+    pub caller: Caller,
+    pub credential: Credential,
+    pub request: Request<Body>,
+}
+
+/// How the clients of a route send their token, if they are not Kubernetes' clients.
+#[derive(Debug, Clone, Copy)]
+pub struct Login {
+    /// The audiences of the tokens that count.
+    pub audiences: &'static [&'static str],
+    /// Makes what the client has sent a bearer token.
+    pub to_bearer: fn(&mut HeaderMap),
+    /// The `WWW-Authenticate` of a 401.
+    pub challenge: &'static str,
+}
+
+pub(crate) enum Endpoint<S> {
+    Files(fn(&str) -> Option<Answer>),
+    Anonymous(Boxed<S, (Origin, Body)>),
+    Upload(Login, Boxed<S, Upload>),
+    Call(Method, Access, Boxed<S, Call>),
+}
+
+/// One row of the table. `S` is the state that its handler gets.
+pub struct Route<S> {
+    /// With `/*` at its end, also all paths below it.
+    pub path: &'static str,
+    pub(crate) timeout: Duration,
+    needs_state: bool,
+    pub(crate) endpoint: Endpoint<S>,
+}
+
+impl<S: Send + Sync + 'static> Route<S> {
+    #[must_use]
+    pub fn get(path: &'static str, access: Access, handler: CallHandler<S>) -> Self {
+        Self::of_calls(Method::GET, path, access, handler)
+    }
+
+    #[must_use]
+    pub fn post(path: &'static str, access: Access, handler: CallHandler<S>) -> Self {
+        Self::of_calls(Method::POST, path, access, handler)
+    }
+
+    /// Files that anybody may read without a token, and that the audit log leaves out.
+    #[must_use]
+    pub fn public_files(path: &'static str, find: fn(&str) -> Option<Answer>) -> Self {
+        Self::new(path, Endpoint::Files(find))
+    }
+
+    /// A POST that anybody may send without a token. The handler must limit the body.
+    #[must_use]
+    pub fn public_post(path: &'static str, handler: Handler<S, (Origin, Body)>) -> Self {
+        Self::new(path, Endpoint::Anonymous(boxed(handler)))
+    }
+
+    /// All methods, with bodies of any size, for [`Access::User`].
+    #[must_use]
+    pub fn uploads(path: &'static str, login: Login, handler: Handler<S, Upload>) -> Self {
+        Self::new(path, Endpoint::Upload(login, boxed(handler))).slow()
+    }
+
+    /// Its requests may take hours, so the handler has timeouts of its own.
+    #[must_use]
+    pub fn slow(self) -> Self {
+        Route { timeout: SLOW_TIMEOUT, ..self }
+    }
+
+    /// It is served also by a node that has lost its state.
+    #[must_use]
+    pub fn without_state(self) -> Self {
+        Route { needs_state: false, ..self }
+    }
+
+    /// Who may use it; `None`: anybody, without a token.
+    #[must_use]
+    pub fn access(&self) -> Option<Access> {
+        match self.endpoint {
+            Endpoint::Files(_) | Endpoint::Anonymous(_) => None,
+            Endpoint::Upload(..) => Some(Access::User),
+            Endpoint::Call(_, access, _) => Some(access),
+        }
+    }
+
+    /// The same route for a larger state, of which `part` gives the handler's.
+    pub fn within<T: 'static>(self, part: impl Fn(T) -> S + Send + Sync + 'static) -> Route<T> {
+        fn adapt<S: 'static, T, R: 'static>(
+            inner: Boxed<S, R>,
+            part: impl Fn(T) -> S + Send + Sync + 'static,
+        ) -> Boxed<T, R> {
+            Box::new(move |state, shell, request| inner(part(state), shell, request))
+        }
+        let endpoint = match self.endpoint {
+            Endpoint::Files(find) => Endpoint::Files(find),
+            Endpoint::Anonymous(handler) => Endpoint::Anonymous(adapt(handler, part)),
+            Endpoint::Upload(login, handler) => Endpoint::Upload(login, adapt(handler, part)),
+            Endpoint::Call(method, access, handler) => Endpoint::Call(method, access, adapt(handler, part)),
+        };
+        Route { path: self.path, timeout: self.timeout, needs_state: self.needs_state, endpoint }
+    }
+
+    fn of_calls(method: Method, path: &'static str, access: Access, handler: CallHandler<S>) -> Self {
+        let handler: Boxed<S, Call> =
+            Box::new(move |state, shell, call| Box::pin(async move { handler(&state, &shell, &call).await }));
+        Self::new(path, Endpoint::Call(method, access, handler))
+    }
+
+    fn new(path: &'static str, endpoint: Endpoint<S>) -> Self {
+        Route { path, timeout: REQUEST_LIMIT, needs_state: true, endpoint }
+    }
+}
+
+fn boxed<S: Send + Sync + 'static, R: Send + 'static>(handler: Handler<S, R>) -> Boxed<S, R> {
+    Box::new(move |state, shell, request| Box::pin(async move { handler(&state, &shell, request).await }))
+}
+
+impl Route<()> {
+    pub(crate) fn login(&self) -> Option<Login> {
+        if let Endpoint::Upload(login, _) = self.endpoint { Some(login) } else { None }
+    }
+
+    /// Answers an authenticated request, by rules 1 to 3.
+    pub(crate) async fn serve(&self, shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
+        let Endpoint::Call(method, access, handler) = &self.endpoint else { return Err(Status::no_such_resource()) };
+        let name = self.path.trim_start_matches("/skein/v1/");
+        let user = &call.caller.user;
+        if *access == Access::Socket && call.origin != Origin::Socket {
+            let message = format!("{name} is answered on the node's own socket only (run skein on the node itself)");
+            return Err(Status::new(403, "Forbidden", message));
+        }
+        // The socket's user may impersonate another.
+        if matches!(access, Access::Socket | Access::Url) {
+            access::permit(shell, user, &access::path_action(&call.method, call.path())).await?;
+        }
+        if self.needs_state && !shell.backend.has_state().await {
+            return Err(Status::unavailable(LOST_STATE, 5));
+        }
+        if *access == Access::PodReader {
+            visible::permit_pod_reader(shell, user).await?;
+        }
+        if call.method != *method {
+            return Err(Status::new(405, "MethodNotAllowed", format!("{name} takes {method}, not {}", call.method)));
+        }
+        handler((), shell.clone(), call).await
+    }
+}
+
+/// The audiences of the tokens that count for a request.
+pub(crate) fn audiences(route: Option<&Route<()>>) -> &'static [&'static str] {
+    route.and_then(Route::login).map_or(&[API_AUDIENCE], |login| login.audiences)
+}
+
+/// A feature that has something to tell the author of an update.
+pub trait Adviser: Send + Sync {
+    /// The warnings for a write that makes `new` of `old`.
+    fn warnings<'a>(
+        &'a self,
+        target: &'a Target,
+        old: &'a Value,
+        new: &'a Value,
+    ) -> BoxFuture<'a, Result<Vec<String>, Status>>;
+}
+
+/// All that features add to the API.
+#[derive(Default)]
+pub struct Table {
+    routes: Vec<Route<()>>,
+    pub advisers: Vec<Arc<dyn Adviser>>,
+}
+
+impl std::fmt::Debug for Table {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.routes.iter().map(|route| route.path)).finish()
+    }
+}
+
+impl Table {
+    /// Adds routes, whose handlers get this state.
+    pub fn add<S: Clone + Send + Sync + 'static>(&mut self, routes: Vec<Route<S>>, state: &S) {
+        for route in routes {
+            let state = state.clone();
+            self.routes.push(route.within(move |()| state.clone()));
+        }
+    }
+
+    /// The most specific row for a path. Of several it is that of the method, and else the last.
+    pub(crate) fn find(&self, method: &Method, path: &str) -> Option<&Route<()>> {
+        let has_method = |route: &Route<()>| matches!(&route.endpoint, Endpoint::Call(own, ..) if own == method);
+        let matching = self.routes.iter().filter(|route| crate::paths::matches(route.path, path));
+        matching.max_by_key(|route| (route.path.trim_end_matches("/*").len(), has_method(route)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_most_specific_row() {
+        let absent: CallHandler<()> = |(), _, _| Box::pin(async { Err(Status::no_such_resource()) });
+        let routes = vec![
+            Route::get("/a/b", Access::User, absent),
+            Route::post("/a/b", Access::Socket, absent),
+            Route::get("/a/*", Access::Url, absent),
+        ];
+        let table = Table { routes, advisers: Vec::new() };
+        let access = |method, path| table.find(&method, path)?.access();
+        assert_eq!(access(Method::GET, "/a/b/"), Some(Access::User));
+        assert_eq!(access(Method::POST, "/a/b"), Some(Access::Socket));
+        assert_eq!(access(Method::PUT, "/a/b"), Some(Access::Socket));
+        assert_eq!(access(Method::GET, "/a/bc"), Some(Access::Url));
+        assert_eq!(access(Method::GET, "/ab"), None);
+    }
+}

@@ -1,0 +1,305 @@
+//! How the daemon and its features read and write objects: through the same authorization, validation and admission as a client.
+//!
+//! What sets such a write apart is the [`Context`] of its [`Writer`]. No header carries that, so no client can claim it.
+
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, HeaderValue, Method, header};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+use skein_crdt_state::{Edit, Operation};
+use skein_images::Author;
+use skein_kube::resource::Resource;
+use skein_kube::status::Status;
+use skein_model::request::{Durability, WriteError, WriteOp, WriteReply, WriteRequest};
+use skein_model::session::Session;
+use skein_values::url::encode;
+pub use skein_values::verb::Verb;
+
+use crate::access::Caller;
+use crate::access::authenticate::{ROOT, master};
+use crate::access::credential::Credential;
+use crate::admit::Warnings;
+use crate::backend::Stopped;
+use crate::shell::{Call, Origin, Shell};
+use crate::{attribution, routes};
+
+/// The user who keeps skein's own records.
+pub const SYSTEM_USER: &str = "system:skein";
+/// The largest object or list that is read, in bytes. A larger one is an error.
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+
+/// What a request carries beside its object. A client's has the default.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Context {
+    /// Webhooks, policies, Pod Security and the limit of the state let it pass: a restore must not need the webhooks that it is about
+    /// to bring back.
+    pub(crate) is_exempt: bool,
+    /// It is a dry run for an object that takes the place of another, whose quota and room it gets.
+    pub(crate) is_replacement: bool,
+    /// Edits of hidden fields.
+    pub(crate) notes: Vec<Edit>,
+    pub(crate) attribution: Attribution,
+}
+
+/// Which operation of the history a write belongs to.
+#[derive(Debug, Clone, Default)]
+pub(crate) enum Attribution {
+    /// That of its caller, if it is a person's write.
+    #[default]
+    Caller,
+    /// That of a user for whom the daemon writes.
+    Author(Author),
+    /// An undo, or none. Its fields get the manager that they had.
+    Undo { session: Option<Session>, manager: (String, Operation) },
+}
+
+/// A collection or an object of the API.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Address(String);
+
+impl Address {
+    /// The objects of a built-in kind in a namespace. That is empty for a kind that has none.
+    #[must_use]
+    pub fn of(resource: &Resource, namespace: &str) -> Self {
+        Self::of_plural(&resource.api_version(), resource.plural, namespace)
+    }
+
+    /// The same for any kind.
+    #[must_use]
+    pub fn of_plural(api_version: &str, plural: &str, namespace: &str) -> Self {
+        let root = if api_version.contains('/') { "apis" } else { "api" };
+        if namespace.is_empty() {
+            return Address(format!("/{root}/{api_version}/{plural}"));
+        }
+        Address(format!("/{root}/{api_version}/namespaces/{}/{plural}", encode(namespace)))
+    }
+
+    /// One that is stored as a path, as in a backup, or that is shared with clients.
+    #[must_use]
+    pub fn from_path(path: &str) -> Self {
+        Address(path.to_owned())
+    }
+
+    /// One object of this collection.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Self {
+        Address(format!("{}/{}", self.0, encode(name)))
+    }
+
+    pub(crate) fn status(&self) -> Self {
+        self.named("status")
+    }
+}
+
+/// Reads and writes as one user. Each method fails with the status that a client would get.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Writer {
+    shell: Arc<Shell>,
+    origin: Origin,
+    caller: Caller,
+    credential: Arc<Credential>,
+    manager: &'static str,
+    /// The name of the client's command.
+    command: Option<HeaderValue>,
+    context: Context,
+    is_dry_run: bool,
+    /// Whether each request gets its own entry in the audit log. Others are steps of a request that has one, or a controller's.
+    is_audited: bool,
+}
+
+type Response<'a> = BoxFuture<'a, Result<Value, Status>>;
+
+impl Writer {
+    /// Has the rights of whoever sent `call`.
+    pub fn for_caller(shell: &Arc<Shell>, call: &Call) -> Self {
+        Self::new(shell, call.origin, call.caller.clone(), call.credential.clone())
+    }
+
+    /// Has all rights, under the name `user`. Webhooks and policies still apply.
+    pub fn system(shell: &Arc<Shell>, user: &str) -> Self {
+        Self::new(shell, Origin::Socket, Caller::of(master(user)), Arc::new(Credential::Socket))
+    }
+
+    /// Acts as the node's administrator, [exempt](Self::exempt) and audited.
+    pub fn daemon(shell: &Arc<Shell>, manager: &'static str) -> Self {
+        Writer { is_audited: true, ..Self::system(shell, ROOT).exempt().managed_by(manager) }
+    }
+
+    fn new(shell: &Arc<Shell>, origin: Origin, caller: Caller, credential: Arc<Credential>) -> Self {
+        Writer {
+            shell: shell.clone(),
+            origin,
+            caller,
+            credential,
+            manager: "skein",
+            command: None,
+            context: Context::default(),
+            is_dry_run: false,
+            is_audited: false,
+        }
+    }
+
+    /// Names the field manager.
+    pub fn managed_by(self, manager: &'static str) -> Self {
+        Writer { manager, ..self }
+    }
+
+    /// Passes webhooks, policies, Pod Security and the limit of the state, and stays out of the history.
+    pub fn exempt(mut self) -> Self {
+        self.context.is_exempt = true;
+        self
+    }
+
+    /// Keeps the user's name, and has all rights. The caller has checked that this user may have this write made.
+    pub fn elevated(mut self) -> Self {
+        self.caller.user = master(&self.caller.user.name);
+        self
+    }
+
+    /// Its writes belong to the operation of the command that sent `call`.
+    pub fn in_command_of(self, call: &Call) -> Self {
+        Writer { command: call.headers.get(attribution::SESSION_HEADER).cloned(), ..self }
+    }
+
+    /// Its writes are recorded as this user's, in that user's operation.
+    pub fn on_behalf_of(mut self, author: Author) -> Self {
+        self.context.attribution = Attribution::Author(author);
+        self
+    }
+
+    /// Its writes bring back what `manager` wrote, also into a full state. Without a session they are part of no operation.
+    pub fn undoing(mut self, session: Option<Session>, manager: (String, Operation)) -> Self {
+        self.context.attribution = Attribution::Undo { session, manager };
+        self
+    }
+
+    /// Its writes also make these edits of hidden fields.
+    pub fn with_notes(mut self, notes: Vec<Edit>) -> Self {
+        self.context.notes = notes;
+        self
+    }
+
+    /// Its writes are checked, and not made.
+    pub fn dry_run(self) -> Self {
+        Writer { is_dry_run: true, ..self }
+    }
+
+    /// A dry run for an object that is to replace another, and so needs neither more quota nor more room in the state.
+    pub fn dry_run_as_replacement(mut self) -> Self {
+        self.context.is_replacement = true;
+        self.dry_run()
+    }
+
+    /// Reads an object or a list.
+    pub fn get(&self, address: &Address) -> Response<'_> {
+        self.send(Verb::Get, address, &Value::Null)
+    }
+
+    pub fn create(&self, collection: &Address, object: &Value) -> Response<'_> {
+        self.send(Verb::Create, collection, object)
+    }
+
+    pub fn replace(&self, address: &Address, object: &Value) -> Response<'_> {
+        self.send(Verb::Replace, address, object)
+    }
+
+    /// Applies a JSON merge patch.
+    pub fn patch(&self, address: &Address, patch: &Value) -> Response<'_> {
+        self.send(Verb::Patch, address, patch)
+    }
+
+    /// `options` are Kubernetes' `DeleteOptions`.
+    pub fn delete(&self, address: &Address, options: &Value) -> Response<'_> {
+        self.send(Verb::Delete, address, options)
+    }
+
+    /// Sets keys of a ConfigMap or a Secret, and removes those that are `null`. It is created if need be.
+    pub async fn set_data(&self, collection: &Address, name: &str, data: Value) -> Result<(), Status> {
+        let address = collection.named(name);
+        let patch = json!({"data": data});
+        match self.patch(&address, &patch).await {
+            Err(status) if status.code == 404 => {}
+            patched => return patched.map(drop),
+        }
+        match self.create(collection, &json!({"metadata": {"name": name}})).await {
+            Err(status) if status.code != 409 => Err(status),
+            _ => self.patch(&address, &patch).await.map(drop),
+        }
+    }
+
+    /// Does what `verb` says, and returns the object as it is afterwards.
+    pub fn send(&self, verb: Verb, address: &Address, body: &Value) -> Response<'_> {
+        let call = self.call(verb, address, body);
+        Box::pin(async move {
+            let answer = if self.is_audited {
+                self.shell.serve_audited(call?).await?
+            } else {
+                routes::serve(&self.shell, call?).await?
+            };
+            let unreadable =
+                |error: &dyn std::error::Error| Status::internal(&format!("the response is unreadable: {error}"));
+            let code = answer.status();
+            let bytes = axum::body::to_bytes(answer.into_body(), MAX_RESPONSE_BYTES)
+                .await
+                .map_err(|error| unreadable(&error))?;
+            let object: Value = serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?;
+            if code.is_success() {
+                return Ok(object);
+            }
+            // An extension server's refusal comes as a response, and so does one that carries a warning.
+            Err(Status::new(code.as_u16(), "Invalid", object["message"].as_str().unwrap_or("the API gave no reason")))
+        })
+    }
+
+    /// Writes stored fields as they are, without authorization or admission. That is for skein's own notes, which no schema has. A
+    /// retry with the same `request_id` gets the first result.
+    pub fn write_fields(
+        &self,
+        op: WriteOp,
+        durability: Durability,
+        request_id: String,
+    ) -> BoxFuture<'_, Result<Result<WriteReply, WriteError>, Stopped>> {
+        let user = self.caller.name();
+        let manager = self.manager.to_owned();
+        let mut request = WriteRequest { op, durability, user, manager, operation: Operation::Update, request_id };
+        if let Attribution::Author(author) = &self.context.attribution {
+            attribution::sign(&self.shell, author, &mut request);
+        }
+        self.shell.backend.write(request)
+    }
+
+    /// The form in which the handlers of kinds take a request.
+    fn call(&self, verb: Verb, Address(path): &Address, body: &Value) -> Result<Call, Status> {
+        let query = if self.is_dry_run { "?dryRun=All" } else { "" };
+        let uri =
+            format!("{path}{query}").parse().map_err(|_| Status::bad_request(format!("{path:?} cannot be a path")))?;
+        let (method, content_type) = match verb {
+            Verb::Get => (Method::GET, "application/json"),
+            Verb::Create => (Method::POST, "application/json"),
+            Verb::Replace => (Method::PUT, "application/json"),
+            Verb::Patch => (Method::PATCH, "application/merge-patch+json"),
+            Verb::Delete => (Method::DELETE, "application/json"),
+        };
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(header::USER_AGENT, HeaderValue::from_static(self.manager));
+        if let Some(command) = &self.command {
+            headers.insert(attribution::SESSION_HEADER, command.clone());
+        }
+        Ok(Call {
+            method,
+            uri,
+            headers,
+            body: if body.is_null() { Bytes::new() } else { body.to_string().into() },
+            origin: self.origin,
+            caller: self.caller.clone(),
+            credential: self.credential.clone(),
+            upgrade: None,
+            context: self.context.clone(),
+            warnings: Warnings::default(),
+        })
+    }
+}

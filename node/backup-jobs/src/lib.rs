@@ -1,0 +1,353 @@
+//! Runs the backups and restores that the command line asks for. `cluster` gives `skein-backup` its view of this
+//! cluster, `adoption` restores `local` volumes, `writes` makes a restore's writes,
+//! `schedule` repeats backups, and `health` records how they do.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use futures::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skein_api::answer::{Answer, set_content_type};
+use skein_api::shell::now_ms;
+use skein_api::stream_kind::StreamKind;
+use skein_api::table::{Access, Route};
+use skein_backup::{
+    Error, Location, Options, Report, Repository, Restore, Result, Schedule, SecretKey, Selection, Summary, WriterKey,
+};
+use skein_handle::{Handle, Incoming, Registration};
+use skein_images::{Author, Images};
+use skein_kube::resource::{NAMESPACES, Resource, SERVED};
+use skein_kube::status::Status;
+use skein_storage::Storage;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+use tokio::sync::{Mutex, mpsc};
+use tokio::task::JoinSet;
+use tokio_util::io::ReaderStream;
+use tracing::{error, info, warn};
+
+mod adoption;
+mod cluster;
+mod health;
+mod schedule;
+mod writes;
+
+pub use health::health;
+
+/// How many requests may wait or run; further ones are refused.
+const MAX_JOBS: usize = 16;
+/// The buffer between a job and its client, in each direction.
+const JOB_PIPE_BYTES: usize = 16 << 10;
+/// The most lines of a plan that are shown; the others are counted.
+const MAX_PLAN_LINES: usize = 10_000;
+/// How many lines may wait for a slow client; further ones are dropped.
+const MAX_LINES_WAITING: usize = 2 * MAX_PLAN_LINES;
+/// How often a new cluster is looked at until it takes writes.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The body of `POST /skein/v1/backups`. The answer is one [`Progress`] on each line.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Makes a backup. The result is its `Summary`.
+    Backup {
+        /// The repository.
+        location: Location,
+        /// Its key.
+        key: WriterKey,
+        /// What to back up and keep.
+        options: Options,
+        /// If it succeeds, repeat it after every so many seconds.
+        every_s: Option<u64>,
+    },
+    /// The result is the `Schedule`, if there is one. It names its node only if that is another.
+    Schedule,
+    /// Ends the schedule. The result is whether there was one.
+    Stop,
+    /// Restores into this cluster. The result is the number of objects that change.
+    Restore(RestoreRequest),
+}
+
+/// What to restore.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RestoreRequest {
+    /// The repository.
+    pub location: Location,
+    /// Its secret, which is forgotten afterwards.
+    pub secret: SecretKey,
+    /// The backup's name; by default the newest.
+    pub backup: Option<String>,
+    /// Only this namespace, or the object's.
+    pub namespace: Option<String>,
+    /// Only this `KIND/NAME`, or the workload of this name.
+    pub object: Option<String>,
+    /// Whether to make the changes, rather than only show them.
+    pub apply: bool,
+    /// Whether a claim may start empty if no backup has the data that it had.
+    #[serde(default)]
+    pub allow_empty: bool,
+}
+
+/// One line of the answer.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Progress {
+    /// A line for the user.
+    Line(String),
+    /// The last line, with the result.
+    Done(Value),
+    /// The last line, with the error's message.
+    Failed(String),
+}
+
+/// This node's part in backups.
+#[derive(Clone)]
+pub struct Backups {
+    handle: Arc<Handle>,
+    images: Arc<Images>,
+    storage: Arc<Storage>,
+    shared: Arc<Shared>,
+    /// Who makes the restore that this copy carries out.
+    restorer: Option<Author>,
+}
+
+struct Shared {
+    queue: mpsc::Sender<DuplexStream>,
+    /// Taken by the task that serves them.
+    jobs: Mutex<Option<mpsc::Receiver<DuplexStream>>>,
+    /// Taken at the start, so that the backup's secret is forgotten after the restore.
+    founding: Mutex<Option<Arc<Restore>>>,
+    /// Held during a restore.
+    restoring: Mutex<()>,
+    /// Held while a restored folder arrives.
+    receiving: Mutex<()>,
+}
+
+pub fn registration() -> Registration<Backups> {
+    let route = Route::<Arc<Backups>>::post("/skein/v1/backups", Access::Socket, |backups, _, call| {
+        backups.submit(&call.body).boxed()
+    });
+    Registration::default()
+        .routes([route])
+        .stream(StreamKind::Volume, |backups, Incoming { header, stream, .. }| {
+            async move { backups.serve_volume(&header, stream).await }.boxed()
+        })
+        .stream(StreamKind::Restore, |backups, Incoming { header, stream, .. }| {
+            async move { backups.receive_volume(&header, stream).await }.boxed()
+        })
+        .task(|backups| backups.run().boxed())
+}
+
+impl Backups {
+    /// `founding`: the backup that this cluster was just founded from.
+    #[must_use]
+    pub fn new(
+        handle: Arc<Handle>,
+        images: Arc<Images>,
+        storage: Arc<Storage>,
+        founding: Option<Arc<Restore>>,
+    ) -> Arc<Self> {
+        let (queue, jobs) = mpsc::channel(MAX_JOBS);
+        let shared = Shared {
+            queue,
+            jobs: Some(jobs).into(),
+            founding: founding.into(),
+            restoring: Mutex::default(),
+            receiving: Mutex::default(),
+        };
+        Arc::new(Backups { handle, images, storage, shared: Arc::new(shared), restorer: None })
+    }
+
+    /// Queues a request and streams its progress, since a backup outlasts any request's time limit.
+    async fn submit(&self, request: &[u8]) -> std::result::Result<Answer, Status> {
+        let (mut job, theirs) = tokio::io::duplex(JOB_PIPE_BYTES);
+        if self.shared.queue.try_send(theirs).is_err()
+            || job.write_all(request).await.is_err()
+            || job.shutdown().await.is_err()
+        {
+            return Err(Status::unavailable("this node takes no more backups or restores now", 5));
+        }
+        let mut answer = Answer::new(Body::from_stream(ReaderStream::new(job)));
+        set_content_type(&mut answer, "application/json");
+        Ok(answer)
+    }
+
+    /// Serves requests and follows the schedule until the daemon stops.
+    async fn run(self: Arc<Self>) {
+        let Some(mut jobs) = self.shared.jobs.lock().await.take() else { return };
+        let mut running = JoinSet::new();
+        running.spawn(self.clone().follow_schedule());
+        if let Some(restore) = self.shared.founding.lock().await.take() {
+            running.spawn(self.clone().complete_founding(restore));
+        }
+        // Dropping the jobs ends their answers, which the API waits for.
+        while let Some(Some(job)) = self.handle.stop.run_until_cancelled(jobs.recv()).await {
+            while running.try_join_next().is_some() {}
+            if running.len() < MAX_JOBS {
+                running.spawn(self.clone().serve_job(job));
+            }
+        }
+    }
+
+    /// A job goes on if its client disconnects, so that no restore stops halfway for that.
+    async fn serve_job(self: Arc<Self>, mut stream: DuplexStream) {
+        // The API has limited its length.
+        let mut request = zeroize::Zeroizing::new(Vec::new());
+        if stream.read_to_end(&mut request).await.is_err() {
+            return;
+        }
+        let (sender, mut lines) = mpsc::channel(MAX_LINES_WAITING);
+        let work = async move {
+            let report = |line| drop(sender.try_send(Progress::Line(line)));
+            let last = match Box::pin(self.answer(&request, &report)).await {
+                Ok(result) => Progress::Done(result),
+                Err(error) => {
+                    warn!(%error, "a request about backups failed");
+                    Progress::Failed(error.to_string())
+                }
+            };
+            let _ = sender.send(last).await;
+        };
+        let forward = async {
+            while let Some(line) = lines.recv().await {
+                let _ = stream.write_all(format!("{}\n", json!(line)).as_bytes()).await;
+            }
+        };
+        tokio::join!(work, forward);
+    }
+
+    async fn answer(&self, request: &[u8], report: Report<'_>) -> Result<Value> {
+        let unknown = |error| Error::Other(format!("the request is unreadable ({error}); use the daemon's own skein"));
+        match serde_json::from_slice(request).map_err(unknown)? {
+            Request::Backup { location, key, options, every_s } => {
+                self.back_up(location, key, options, every_s, report).await.map(|made| json!(made))
+            }
+            Request::Schedule => {
+                // One that is unreadable counts as none, so that it can be replaced.
+                let (schedule, own) = (self.schedule().await.unwrap_or_default(), self.name().await?);
+                Ok(json!(schedule.map(|of| Schedule { node: of.node.filter(|node| *node != own), ..of })))
+            }
+            Request::Stop => self.end_schedule().await.map(Value::from),
+            Request::Restore(request) => {
+                let selection = selection(request.namespace, request.object.as_deref())?;
+                let repository = Repository::open(&request.location, request.secret.writer()).await?;
+                let restore = Restore::open(repository, request.secret, request.backup.as_deref()).await?;
+                let restore = restore.allowing_empty(request.allow_empty);
+                self.restore(&restore, &selection, request.apply, report).await.map(Value::from)
+            }
+        }
+    }
+
+    /// Makes a backup that the user asked for, and then schedules further ones.
+    async fn back_up(
+        &self,
+        location: Location,
+        key: WriterKey,
+        options: Options,
+        every_s: Option<u64>,
+        report: Report<'_>,
+    ) -> Result<Summary> {
+        let made = match Repository::open(&location, key.clone()).await {
+            Ok(repository) => Box::pin(skein_backup::create(&repository, self, &options, now_ms(), report)).await,
+            Err(error) => Err(error),
+        };
+        if let Ok(made) = &made {
+            info!(name = %made.name, %location, "a backup is made");
+        }
+        // One volume that cannot be read must not leave all others without a schedule.
+        let every_s = every_s.filter(|_| matches!(made, Ok(_) | Err(Error::Incomplete(_))));
+        // A backup to another place, or of other volumes, says nothing about the scheduled ones.
+        let is_aside = matches!(self.schedule().await, Ok(Some(of))
+            if of.key != key || (options.volumes.is_some() && of.options.volumes != options.volumes));
+        if every_s.is_some() || !is_aside {
+            self.note_attempt(made.as_ref().err()).await;
+        }
+        if let Some(every_s) = every_s {
+            let node = Some(self.name().await?).filter(|_| location.folder().is_some());
+            // That a volume may be empty is said for one backup, not for all time.
+            let options = Options { accept_empty: Vec::new(), ..options };
+            self.store_schedule(&Schedule { location, key, options, every_s, node }).await?;
+            if made.is_err() {
+                report("further backups are scheduled all the same".to_owned());
+            }
+        }
+        made
+    }
+
+    async fn restore(
+        &self,
+        restore: &Restore,
+        selection: &Selection,
+        apply: bool,
+        report: Report<'_>,
+    ) -> Result<usize> {
+        let busy = |_| Error::other("another restore is running on this node; wait for its end");
+        let _alone = self.shared.restoring.try_lock().map_err(busy)?;
+        let plan = restore.plan(self, selection).await?;
+        report(format!("from backup {}:", restore.summary().name));
+        plan.lines().iter().take(MAX_PLAN_LINES).cloned().for_each(report);
+        if plan.lines().len() > MAX_PLAN_LINES {
+            report(format!("and {} more", plan.lines().len() - MAX_PLAN_LINES));
+        }
+        if apply && plan.changes() > 0 {
+            Box::pin(restore.apply(&self.for_one_restore(), &plan, report)).await?;
+        }
+        Ok(plan.changes())
+    }
+
+    async fn complete_founding(self: Arc<Self>, restore: Arc<Restore>) {
+        loop {
+            let ready = self.handle.query(|node, _| {
+                node.leadership().leader.is_some() && node.projection().list(&NAMESPACES.kind(), None).next().is_some()
+            });
+            match ready.await {
+                Ok(true) => break,
+                Ok(false) => tokio::time::sleep(READY_POLL_INTERVAL).await,
+                Err(_) => return,
+            }
+        }
+        match Box::pin(self.restore(&restore, &Selection::All, true, &|line| info!("{line}"))).await {
+            Ok(_) => info!("the backup is restored; let the other machines join, and schedule backups again"),
+            Err(error) => error!(%error, "the restore is incomplete; repeat skein restore while this daemon runs"),
+        }
+    }
+
+    async fn name(&self) -> Result<String> {
+        self.handle.query(|node, _| node.name().to_owned()).await.map_err(Error::other)
+    }
+}
+
+/// Reads what the command line selects, with kubectl's names for kinds.
+fn selection(namespace: Option<String>, object: Option<&str>) -> Result<Selection> {
+    let Some(object) = object else { return Ok(namespace.map_or(Selection::All, Selection::Namespace)) };
+    let wrong = || Error::Other(format!("\"{object}\" names no object; write KIND/NAME, such as deployment/web"));
+    let Some((kind, name)) = object.split_once('/') else {
+        let namespace = namespace.unwrap_or_else(|| "default".to_owned());
+        return Ok(Selection::Object { kind: String::new(), namespace, name: object.to_owned() });
+    };
+    let kind = kind.split('.').next().unwrap_or(kind).to_lowercase();
+    let is_it = |of: &&Resource| of.plural == kind || of.singular == kind || of.short_names.contains(&kind.as_str());
+    let resource = SERVED.iter().copied().find(is_it).ok_or_else(wrong)?;
+    if *resource == NAMESPACES {
+        return Ok(Selection::Namespace(name.to_owned()));
+    }
+    let namespace = if resource.namespaced { namespace.unwrap_or_else(|| "default".to_owned()) } else { String::new() };
+    Ok(Selection::Object { kind: resource.kind_name.to_owned(), namespace, name: name.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_are_named_as_for_kubectl() {
+        let object = |kind: &str, namespace: &str| {
+            Ok(Selection::Object { kind: kind.into(), namespace: namespace.into(), name: "a".into() })
+        };
+        assert_eq!(selection(None, Some("pvc/a")), object("PersistentVolumeClaim", "default"));
+        assert_eq!(selection(Some("shop".into()), Some("Deployment.apps/a")), object("Deployment", "shop"));
+        assert_eq!(selection(Some("shop".into()), Some("clusterroles/a")), object("ClusterRole", ""));
+        assert_eq!(selection(None, Some("ns/shop")), selection(Some("shop".into()), None));
+        assert_eq!(selection(None, Some("a")), object("", "default"));
+        assert!(selection(None, Some("thing/web")).is_err());
+    }
+}

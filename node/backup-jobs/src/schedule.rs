@@ -1,0 +1,199 @@
+//! Stores the schedule of backups in a Secret, and follows it: the leader for a bucket, the folder's node for a folder.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use serde_json::{Value, json};
+use skein_api::backend::ApiRef;
+use skein_api::shell::now_ms;
+use skein_backup::{Cluster as _, Error, Refusal, Repository, Result, Schedule};
+use skein_kube::resource::SECRETS;
+use skein_kube::time::rfc3339;
+use skein_values::verb::Verb;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::Backups;
+
+/// The Secret. No backup holds it, so a cluster that is restored for a drill deletes no backups of the real one.
+pub(crate) const NAMESPACE: &str = "kube-system";
+pub(crate) const NAME: &str = "skein-backup";
+const FIELD: &str = "schedule";
+/// How often the schedule is looked at.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest wait after a failure, in milliseconds.
+const RETRY_MS: u64 = 600_000;
+/// The longest time between two looks at the repository, in milliseconds.
+const MAX_WAIT_MS: u64 = 24 * 3_600_000;
+/// The longest message of a failure that is recorded, in characters.
+const MAX_MESSAGE_CHARS: usize = 900;
+
+/// When to look at the repository again. Either clock may say so: the wall clock counts the time asleep, and the other never steps back.
+#[derive(Debug, Clone, Copy)]
+struct Alarm {
+    wall_ms: u64,
+    running: Instant,
+}
+
+impl Alarm {
+    fn at(wall_ms: u64, now_ms: u64, now: Instant) -> Self {
+        Alarm { wall_ms, running: now + Duration::from_millis(wall_ms.saturating_sub(now_ms).min(MAX_WAIT_MS)) }
+    }
+
+    fn rings(self, now_ms: u64, now: Instant) -> bool {
+        now_ms >= self.wall_ms || now >= self.running
+    }
+}
+
+impl Backups {
+    /// The schedule. Fails if the Secret was changed by hand.
+    pub(crate) async fn schedule(&self) -> Result<Option<Schedule>> {
+        let secret = ApiRef { kind: SECRETS.kind(), namespace: NAMESPACE.into(), name: NAME.into() };
+        let Some(secret) = self.handle.api.backend.get(secret).await.map_err(Error::other)? else { return Ok(None) };
+        let sealed = BASE64.decode(secret.value["data"][FIELD].as_str().unwrap_or_default()).unwrap_or_default();
+        let foreign = || Error::Other(format!("the Secret {NAME} is unreadable; run skein backup --every again"));
+        Schedule::open(self.sealing_key().as_bytes(), &sealed).map(Some).ok_or_else(foreign)
+    }
+
+    pub(crate) async fn store_schedule(&self, schedule: &Schedule) -> Result<()> {
+        let sealed = BASE64.encode(schedule.seal(self.sealing_key().as_bytes())?);
+        let secret = json!({"metadata": {"name": NAME}, "data": {FIELD: sealed}});
+        let stored = match self.call(Verb::Create, collection("secrets"), secret.clone()).await {
+            Err(Refusal { code: 409, .. }) => self.call(Verb::Replace, secret_path(), secret).await,
+            stored => stored,
+        };
+        stored.map_err(|refusal| Error::other(refusal).about("the backup is made, but not scheduled"))?;
+        self.note_schedule(schedule).await;
+        Ok(())
+    }
+
+    /// Returns whether there was a schedule.
+    pub(crate) async fn end_schedule(&self) -> Result<bool> {
+        let had_one = match self.call(Verb::Delete, secret_path(), Value::Null).await {
+            Err(Refusal { code: 404, .. }) => false,
+            deleted => deleted.map(|_| true).map_err(Error::other)?,
+        };
+        if self.handle.query(|node, _| super::health(node).is_some()).await.map_err(Error::other)? {
+            self.note_stop().await;
+        }
+        Ok(had_one)
+    }
+
+    /// The founder's data key: every node has it through all rotations, and no API user does.
+    fn sealing_key(&self) -> String {
+        self.handle.api.identity.epochs().founding().map(|set| set.data_key.clone()).unwrap_or_default()
+    }
+
+    /// Makes the backups that are due, for good.
+    pub(crate) async fn follow_schedule(self: Arc<Self>) {
+        // The repository is asked only when the schedule changes or the time has come.
+        let mut known = Ok(None);
+        let mut alarm: Option<Alarm> = None;
+        let mut last_begun = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let schedule = self.schedule().await;
+            if schedule != known {
+                known = schedule;
+                alarm = None;
+            }
+            if let Ok(Some(schedule)) = &known {
+                self.note_schedule_if_unknown(schedule).await;
+            }
+            let (schedule, node) = match &known {
+                Ok(None) => continue,
+                Ok(Some(schedule)) => (Ok(schedule), schedule.node.as_deref()),
+                Err(error) => (Err(error.clone()), None),
+            };
+            let is_time = alarm.is_none_or(|alarm| alarm.rings(now_ms(), Instant::now()));
+            if !is_time || !self.is_in_charge(node.map(str::to_owned)).await {
+                continue;
+            }
+            let (outcome, retry_ms) = match schedule {
+                Ok(schedule) => {
+                    (Box::pin(self.run_if_due(schedule, &mut last_begun)).await, schedule.every_s.saturating_mul(1000))
+                }
+                Err(error) => (Err(error), RETRY_MS),
+            };
+            let look_at_ms = match outcome {
+                Ok(at_ms) => at_ms,
+                Err(error) => {
+                    warn!(%error, "a scheduled backup failed");
+                    self.note_attempt(Some(&error)).await;
+                    self.record_failure(&error).await;
+                    now_ms() + retry_ms.min(RETRY_MS)
+                }
+            };
+            alarm = Some(Alarm::at(look_at_ms, now_ms(), Instant::now()));
+        }
+    }
+
+    /// A leader without a majority may have old state, and its backups would push out better ones.
+    pub(crate) async fn is_in_charge(&self, named: Option<String>) -> bool {
+        let queried = self.handle.query(move |node, _| match named {
+            Some(name) => name == node.name(),
+            None => node.leadership().mine && node.leadership().quorate,
+        });
+        queried.await.unwrap_or(false) && self.handle.api.backend.has_state().await
+    }
+
+    /// Returns when to look again, in milliseconds since the Unix epoch. `last_begun`: when this daemon began its last backup.
+    async fn run_if_due(&self, schedule: &Schedule, last_begun: &mut Option<Instant>) -> Result<u64> {
+        let repository = Repository::open(&schedule.location, schedule.key.clone()).await?;
+        let now = now_ms();
+        let due_ms = schedule.due_ms(&repository, now).await?;
+        if due_ms <= now {
+            let begun = Instant::now();
+            let ran_ms = last_begun.map(|last| u64::try_from((begun - last).as_millis()).unwrap_or(u64::MAX));
+            let made = schedule.back_up(&repository, self, now, ran_ms, &|line| info!("{line}")).await;
+            if matches!(made, Ok(_) | Err(Error::Incomplete(_))) {
+                *last_begun = Some(begun);
+            }
+            let made = made?;
+            info!(name = %made.name, location = %schedule.location, "a scheduled backup is made");
+            self.note_attempt(None).await;
+        }
+        Ok(due_ms)
+    }
+
+    async fn record_failure(&self, error: &Error) {
+        let now = rfc3339(now_ms());
+        let event = json!({
+            "metadata": {"generateName": format!("{NAME}-")},
+            "involvedObject": {"apiVersion": "v1", "kind": "Secret", "namespace": NAMESPACE, "name": NAME},
+            "type": "Warning", "reason": "BackupFailed", "source": {"component": NAME},
+            "message": shortened(error),
+            "count": 1, "firstTimestamp": now, "lastTimestamp": now,
+        });
+        // The log has it too.
+        let _ = self.call(Verb::Create, collection("events"), event).await;
+    }
+}
+
+/// An error's message, as far as it is recorded.
+pub(crate) fn shortened(error: &Error) -> String {
+    error.to_string().chars().take(MAX_MESSAGE_CHARS).collect()
+}
+
+pub(crate) fn collection(plural: &str) -> String {
+    format!("/api/v1/namespaces/{NAMESPACE}/{plural}")
+}
+
+fn secret_path() -> String {
+    format!("{}/{NAME}", collection("secrets"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_set_back_postpones_no_backup() {
+        let start = Instant::now();
+        let alarm = Alarm::at(1_060_000, 1_000_000, start);
+        assert!(!alarm.rings(0, start + Duration::from_secs(59)));
+        assert!(alarm.rings(0, start + Duration::from_secs(60)) && alarm.rings(1_060_000, start));
+    }
+}

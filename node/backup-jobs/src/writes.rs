@@ -1,0 +1,108 @@
+//! The writes of a restore: they are one operation of its user, and some set hidden fields, which no request of the API can.
+
+use serde_json::{Value, json};
+use skein_api::shell::now_ms;
+use skein_api::writer::{Address, Writer};
+use skein_backup::objects::Object;
+use skein_backup::{Error, Refusal, Result};
+use skein_crdt_state::{Edit, NameKey, ObjectKey, Scalar};
+use skein_images::{Author, Earlier};
+use skein_kube::admission::storable;
+use skein_kube::resource::{JOBS, NAMESPACES, Resource};
+use skein_model::objects::job::JobEnd;
+use skein_model::release::Feature;
+use skein_model::request::{Durability, WriteOp};
+use skein_values::verb::Verb;
+
+use super::Backups;
+use super::cluster::MANAGER;
+
+/// Restores are asked for on the node's socket, whose user this is.
+const USER: &str = "root";
+
+impl Backups {
+    /// A copy whose writes are all one new operation.
+    pub(crate) fn for_one_restore(&self) -> Self {
+        // One restore runs at a time.
+        let session = format!("restore-{}-{:?}", std::process::id(), std::time::SystemTime::now());
+        let restorer = Author { user: USER.to_owned(), agent: "skein".to_owned(), session: Some(session) };
+        Backups { restorer: Some(restorer), ..self.clone() }
+    }
+
+    pub(crate) fn writer(&self) -> Writer {
+        let writer = Writer::daemon(&self.handle.api, MANAGER);
+        match &self.restorer {
+            Some(restorer) => writer.on_behalf_of(restorer.clone()),
+            None => writer,
+        }
+    }
+
+    /// Makes a request of this node's API, with these edits of hidden fields.
+    pub(crate) async fn request(
+        &self,
+        verb: Verb,
+        path: &str,
+        body: &Value,
+        notes: Vec<Edit>,
+    ) -> std::result::Result<Value, Refusal> {
+        let response = self.writer().with_notes(notes).send(verb, &Address::from_path(path), body).await;
+        response.map_err(|status| Refusal { code: status.code, message: status.message })
+    }
+
+    /// The same for a workload, with the note that binds its next pods to the images of a record.
+    pub(crate) async fn request_with_images(
+        &self,
+        verb: Verb,
+        path: &str,
+        body: &Value,
+        ran: Value,
+    ) -> std::result::Result<Value, Refusal> {
+        let refusal = |error: Error| Refusal { code: 500, message: error.to_string() };
+        let note = record(ran).map_err(refusal)?.note(now_ms());
+        let features =
+            self.handle.query(|node, _| node.features()).await.map_err(|error| refusal(Error::other(error)))?;
+        let mut notes = Vec::new();
+        if features.has(Feature::EarlierImages) {
+            notes.extend(note.map(|note| Edit::set(Earlier::NOTE, Scalar::str(&note))));
+        }
+        self.request(verb, path, body, notes).await
+    }
+
+    /// Creates a Job together with its result, so that it never gets a pod.
+    pub(crate) async fn create_completed_job(&self, job: &Object) -> Result<()> {
+        let namespace = NameKey::root(&NAMESPACES.kind(), job.namespace());
+        let namespace = self.handle.query(move |node, _| node.store().current_incarnation(&namespace)).await;
+        let namespace = namespace.map_err(Error::other)?;
+        let namespace = namespace.ok_or_else(|| Error::other("its namespace is gone; restore again"))?;
+        let end = JobEnd {
+            is_complete: true,
+            reason: "CompletionsReached".to_owned(),
+            message: "It had completed when the backup was made from which it is restored".to_owned(),
+            at_ms: now_ms(),
+        };
+        let mut edits = self.fields_of(&JOBS, job).await?;
+        edits.push(end.edit());
+        let name = namespace.name_of_child(&JOBS.kind(), job.name());
+        self.write(WriteOp::Create { name, edits }, &format!("{}/{}", job.namespace(), job.name())).await.map(drop)
+    }
+
+    /// The edits that give a new object its fields.
+    pub(crate) async fn fields_of(&self, resource: &Resource, object: &Object) -> Result<Vec<Edit>> {
+        let edits =
+            self.handle.api.backend.edits(None, resource.kind(), json!({}), storable(resource, &object.value)).await;
+        edits.map_err(Error::other)?.map_err(Error::Other)
+    }
+
+    /// Writes as a part of the running restore, and returns the object's key. `about` tells it from other writes of the same instant.
+    pub(crate) async fn write(&self, op: WriteOp, about: &str) -> Result<ObjectKey> {
+        let request_id = format!("restore-{about}-{}", now_ms());
+        let written = self.writer().write_fields(op, Durability::One, request_id).await.map_err(Error::other)?;
+        written.map(|reply| reply.key).map_err(Error::other)
+    }
+}
+
+/// Reads the record of the images that a workload ran.
+pub(crate) fn record(ran: Value) -> Result<Earlier> {
+    let unknown = |error| Error::Other(format!("the record of its images is unreadable ({error}); upgrade skein"));
+    serde_json::from_value(ran).map_err(unknown)
+}

@@ -1,0 +1,71 @@
+//! Reads the clocks for the core. The timer clock advances during suspend, so a resumed node cannot keep an expired lease or leadership.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use skein_gossip::{Instant, Now};
+use skein_model::lease::Fence;
+use skein_runtime::since_boot;
+
+/// The longest sleep before rereading the clock, since the async runtime's clock stops during suspend.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The daemon's clocks.
+#[derive(Debug, Clone, Copy)]
+pub struct Clock {
+    /// How long the machine had been up at zero.
+    origin: Duration,
+    /// The same moment on a clock that stops during suspend.
+    awake_origin: std::time::Instant,
+}
+
+impl Clock {
+    /// Starts at zero, now.
+    pub fn start() -> Self {
+        Clock { origin: since_boot(), awake_origin: std::time::Instant::now() }
+    }
+
+    /// The current time.
+    pub fn now(&self) -> Now {
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Now { mono: self.mono(), wall_ms: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX) }
+    }
+
+    /// How long the machine has been suspended since zero. A stalled process does not add to it, wherever it stalls.
+    pub fn slept(&self) -> Duration {
+        let since_start = since_boot().saturating_sub(self.origin);
+        since_start.saturating_sub(self.awake_origin.elapsed())
+    }
+
+    /// When to wake up, either for `at` or to reread the clock.
+    pub fn deadline(&self, at: Instant) -> tokio::time::Instant {
+        tokio::time::Instant::now() + at.since(self.mono()).min(LOOK_AGAIN)
+    }
+
+    /// Converts fences from this clock to time since boot.
+    pub fn export(&self, fences: Vec<Fence>) -> Vec<Fence> {
+        fences.into_iter().map(|fence| Fence { until: fence.until + self.origin, ..fence }).collect()
+    }
+
+    /// The inverse conversion. Times before this clock's origin become zero.
+    pub fn import(&self, fences: Vec<Fence>) -> Vec<Fence> {
+        fences.into_iter().map(|fence| Fence { until: fence.until - self.origin, ..fence }).collect()
+    }
+
+    fn mono(&self) -> Instant {
+        let since_start = since_boot().saturating_sub(self.origin);
+        Instant(u64::try_from(since_start.as_micros()).unwrap_or(u64::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timers_expired_during_suspend_fire_within_a_second() {
+        let clock = Clock::start();
+        assert!(clock.deadline(Instant::ZERO) <= tokio::time::Instant::now());
+        let in_an_hour = clock.now().mono + Duration::from_secs(3600);
+        assert!(clock.deadline(in_an_hour) <= tokio::time::Instant::now() + LOOK_AGAIN);
+    }
+}

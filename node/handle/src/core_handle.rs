@@ -1,0 +1,217 @@
+//! The handle through which other tasks query the core and send it inputs, one at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use skein_api::backend::Stopped;
+use skein_core::node::{Input, Node};
+use skein_crdt_state::{Envelope, EpochId, Kind};
+use skein_gossip::{NodeId, Now};
+use skein_model::custom::is_custom;
+use skein_model::rendered::ProjectedChange;
+use skein_model::request::{
+    AdmissionError, AdmissionRequest, LeaveError, RequestId, RotateError, WriteError, WriteReply, WriteRequest,
+};
+use tokio::sync::{broadcast, mpsc, oneshot};
+
+/// The capacity of the core's queue; senders wait when it is full.
+pub const MAX_WAITING: usize = 4096;
+/// How many batches of changes a subscriber may lag; beyond that it misses some and is notified.
+const MAX_CHANGES_BEHIND: usize = 1024;
+
+/// A closure to run on the core's task.
+pub type QueryFn = Box<dyn FnOnce(&mut Node, Now) + Send>;
+
+/// A message to the core's task.
+pub enum ToCore {
+    /// An input for the state machine.
+    Input(Box<Input>),
+    /// A read, or a local operation that is not a peer's input.
+    Query(QueryFn),
+    /// The daemon stops.
+    Stop,
+}
+
+/// The reply channel of a pending request.
+pub enum Waiter {
+    Write(oneshot::Sender<Result<WriteReply, WriteError>>),
+    Admit(oneshot::Sender<Result<Vec<Arc<Envelope>>, AdmissionError>>),
+    Leave(oneshot::Sender<Result<(), LeaveError>>),
+    Rotate(oneshot::Sender<Result<Vec<String>, RotateError>>),
+}
+
+/// A handle on the core. Clones are cheap and reach the same core.
+#[derive(Clone)]
+pub struct CoreHandle {
+    sender: mpsc::Sender<ToCore>,
+    changes: broadcast::Sender<Arc<Vec<ProjectedChange>>>,
+    waiters: Arc<Mutex<Waiters>>,
+    /// The custom kinds that have had objects. Those without a definition could otherwise be found only by reading all objects.
+    custom_kinds: Arc<Mutex<BTreeSet<Kind>>>,
+    /// What the core last said, which spares each write a query.
+    is_state_full: Arc<AtomicBool>,
+}
+
+#[derive(Default)]
+struct Waiters {
+    next: RequestId,
+    waiting: BTreeMap<RequestId, Waiter>,
+}
+
+impl CoreHandle {
+    /// A handle and the core task's receiver.
+    pub fn new() -> (Self, mpsc::Receiver<ToCore>) {
+        let (sender, receiver) = mpsc::channel(MAX_WAITING);
+        let (changes, _) = broadcast::channel(MAX_CHANGES_BEHIND);
+        (
+            CoreHandle {
+                sender,
+                changes,
+                waiters: Arc::default(),
+                custom_kinds: Arc::default(),
+                is_state_full: Arc::default(),
+            },
+            receiver,
+        )
+    }
+
+    /// Runs a function on the core's task and returns its result.
+    ///
+    /// # Errors
+    /// When the daemon is stopping.
+    pub async fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Node, Now) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        let (answer, answered) = oneshot::channel();
+        let query = move |node: &mut Node, now: Now| {
+            // The caller may have stopped waiting.
+            let _ = answer.send(read(node, now));
+        };
+        self.sender.send(ToCore::Query(Box::new(query))).await.map_err(|_| Stopped)?;
+        answered.await.map_err(|_| Stopped)
+    }
+
+    /// Writes, and returns when the write has the requested durability.
+    ///
+    /// # Errors
+    /// When it was not done, or the daemon is stopping (`None`): then it may or may not have been done.
+    pub async fn write(&self, request: WriteRequest) -> Result<Result<WriteReply, WriteError>, Stopped> {
+        let (waiter, answered) = oneshot::channel();
+        let id = self.wait(Waiter::Write(waiter));
+        self.input(Input::Write(id, Box::new(request))).await?;
+        answered.await.map_err(|_| Stopped)
+    }
+
+    /// Asks to admit a joining node.
+    ///
+    /// # Errors
+    /// When the daemon is stopping.
+    pub async fn admit(
+        &self,
+        request: AdmissionRequest,
+    ) -> Result<Result<Vec<Arc<Envelope>>, AdmissionError>, Stopped> {
+        let (waiter, answered) = oneshot::channel();
+        let id = self.wait(Waiter::Admit(waiter));
+        self.input(Input::Admit(id, request)).await?;
+        answered.await.map_err(|_| Stopped)
+    }
+
+    /// Passes an unknown peer's membership proof to the core. Returns why its membership ended, or `None` if it is a member.
+    ///
+    /// # Errors
+    /// When the daemon is stopping; inside, when it never was one.
+    pub async fn check_introduction(
+        &self,
+        stranger: NodeId,
+        proof: Vec<Arc<Envelope>>,
+    ) -> Result<Result<Vec<Arc<Envelope>>, AdmissionError>, Stopped> {
+        let (waiter, answered) = oneshot::channel();
+        let id = self.wait(Waiter::Admit(waiter));
+        self.input(Input::Introduced { id, stranger, proof }).await?;
+        answered.await.map_err(|_| Stopped)
+    }
+
+    /// Leaves the cluster; returns when peers know or are unreachable.
+    ///
+    /// # Errors
+    /// When the daemon is stopping; inside, when it does not leave since it may be the only one to hold something.
+    pub async fn leave(&self) -> Result<Result<(), LeaveError>, Stopped> {
+        let (waiter, answered) = oneshot::channel();
+        let id = self.wait(Waiter::Leave(waiter));
+        self.input(Input::Leave(id)).await?;
+        answered.await.map_err(|_| Stopped)
+    }
+
+    /// Rotates the cluster to an epoch whose key the core holds. Returns the warnings once that is as durable as a write.
+    ///
+    /// # Errors
+    /// When the daemon is stopping; inside, when it was not done.
+    pub async fn rotate(&self, epoch: EpochId, lapse_ms: u64) -> Result<Result<Vec<String>, RotateError>, Stopped> {
+        let (waiter, answered) = oneshot::channel();
+        let id = self.wait(Waiter::Rotate(waiter));
+        self.input(Input::Rotate(id, epoch, lapse_ms)).await?;
+        answered.await.map_err(|_| Stopped)
+    }
+
+    /// Subscribes to client-visible changes.
+    #[must_use]
+    pub fn changes(&self) -> broadcast::Receiver<Arc<Vec<ProjectedChange>>> {
+        self.changes.subscribe()
+    }
+
+    /// Gives the core an input; waits while too many wait already.
+    pub async fn input(&self, input: Input) -> Result<(), Stopped> {
+        self.sender.send(ToCore::Input(Box::new(input))).await.map_err(|_| Stopped)
+    }
+
+    pub async fn stop(&self) {
+        let _ = self.sender.send(ToCore::Stop).await;
+    }
+
+    pub fn is_state_full(&self) -> bool {
+        self.is_state_full.load(Ordering::Relaxed)
+    }
+
+    pub fn set_state_full(&self, is_full: bool) {
+        self.is_state_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// Remembers those of these kinds that are custom.
+    pub fn note_kinds<'a>(&self, kinds: impl Iterator<Item = &'a Kind>) {
+        self.custom_kinds
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(kinds.filter(|kind| is_custom(kind)).cloned());
+    }
+
+    /// The custom kinds that have objects, that of definitions included.
+    pub fn custom_kinds(&self, node: &Node) -> Vec<Kind> {
+        let mut kinds = self.custom_kinds.lock().unwrap_or_else(PoisonError::into_inner);
+        kinds.retain(|kind| node.store().count(kind) > 0);
+        kinds.iter().cloned().collect()
+    }
+
+    pub fn publish(&self, changes: Vec<ProjectedChange>) {
+        self.note_kinds(changes.iter().map(|change| &change.object.kind));
+        // Irrelevant without a listener.
+        let _ = self.changes.send(Arc::new(changes));
+    }
+
+    pub fn answer(&self, id: RequestId) -> Option<Waiter> {
+        self.lock().waiting.remove(&id)
+    }
+
+    fn wait(&self, waiter: Waiter) -> RequestId {
+        let mut waiters = self.lock();
+        waiters.next += 1;
+        let id = waiters.next;
+        waiters.waiting.insert(id, waiter);
+        id
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

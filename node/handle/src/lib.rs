@@ -1,0 +1,60 @@
+//! What a feature has of its node.
+//!
+//! A feature is a crate above this one. It reaches the core, its peers and the API through a [`Handle`], and says in one
+//! [`Registration`] which routes and streams it serves and which tasks it runs. Neither the API nor this crate knows any feature.
+
+pub mod account_tokens;
+pub mod addresses;
+pub mod clock;
+pub mod core_handle;
+pub mod lan_names;
+pub mod members;
+pub mod network;
+pub mod peer_calls;
+mod registration;
+#[doc(hidden)]
+pub mod testing;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use skein_api::backend::Stopped;
+use skein_api::shell::Shell;
+use skein_core::node::Node;
+use skein_crdt_state::ClusterId;
+use skein_gossip::{NodeId, Now};
+use skein_net::NetHandle;
+use skein_runtime::RuntimeHandle;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use self::core_handle::CoreHandle;
+
+pub use self::registration::{Incoming, Registration, Streams};
+
+/// The running parts of a node.
+pub struct Handle {
+    pub me: NodeId,
+    pub cluster: ClusterId,
+    pub data_dir: PathBuf,
+    pub core: CoreHandle,
+    pub net: NetHandle,
+    pub api: Arc<Shell>,
+    pub runtime: RuntimeHandle,
+    /// `None`: this machine keeps no copies of replicated volumes.
+    pub volumes: Option<skein_volumes::Host>,
+    pub network: watch::Receiver<network::Wanted>,
+    pub account_tokens: Arc<account_tokens::AccountTokens>,
+    /// Cancelled when the daemon stops. Cancelling it stops the daemon.
+    pub stop: CancellationToken,
+}
+
+impl Handle {
+    /// See [`CoreHandle::query`].
+    pub fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Node, Now) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Stopped>> + Send {
+        self.core.query(read)
+    }
+}

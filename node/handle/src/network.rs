@@ -1,0 +1,24 @@
+//! The pod network as the core wants it, for all who follow it.
+
+use std::sync::Arc;
+
+use skein_netplan::names::Zone;
+use skein_netplan::plan::Plan;
+use tokio::sync::watch;
+
+/// The desired state of the pod network. Only the latest value matters.
+#[derive(Debug, Clone, Default)]
+pub struct Wanted {
+    pub plan: Option<Arc<Plan>>,
+    pub names: Option<Arc<Zone>>,
+    /// Whether a drill has cut this machine off. All clones share it.
+    pub is_cut_off: watch::Sender<bool>,
+    /// Why the plan cannot be applied; empty: it is. All clones share it.
+    pub complaint: watch::Sender<String>,
+}
+
+impl Wanted {
+    pub fn plan(&self) -> Option<Arc<Plan>> {
+        self.plan.clone()
+    }
+}

@@ -1,0 +1,126 @@
+//! The routes, streams and tasks of a feature. A registration is only a description, so tests can read it without a node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use skein_api::backend::PeerStream;
+use skein_api::stream_kind::{self, StreamKind};
+use skein_api::table::{Access, Adviser, Route, Table};
+use skein_gossip::NodeId;
+use tokio::task::JoinSet;
+use tracing::warn;
+
+/// A stream that a peer has opened.
+pub struct Incoming {
+    pub peer: NodeId,
+    pub header: Bytes,
+    pub stream: PeerStream,
+}
+
+type Task = BoxFuture<'static, ()>;
+type StreamHandler<S> = Box<dyn Fn(Arc<S>, Incoming) -> Task + Send + Sync>;
+type FromState<S, T> = Box<dyn FnOnce(Arc<S>) -> T>;
+
+/// What a feature with the state `S` adds to a node.
+#[must_use]
+pub struct Registration<S> {
+    routes: Vec<Route<Arc<S>>>,
+    streams: Vec<(StreamKind, StreamHandler<S>)>,
+    tasks: Vec<FromState<S, Task>>,
+    advisers: Vec<FromState<S, Arc<dyn Adviser>>>,
+}
+
+impl<S> Default for Registration<S> {
+    fn default() -> Self {
+        Registration { routes: Vec::new(), streams: Vec::new(), tasks: Vec::new(), advisers: Vec::new() }
+    }
+}
+
+impl<S: Send + Sync + 'static> Registration<S> {
+    pub fn routes(mut self, routes: impl IntoIterator<Item = Route<Arc<S>>>) -> Self {
+        self.routes.extend(routes);
+        self
+    }
+
+    /// Serves the streams of one kind, each in a task of its own.
+    pub fn stream(mut self, kind: StreamKind, serve: for<'a> fn(&'a Arc<S>, Incoming) -> BoxFuture<'a, ()>) -> Self {
+        let handler: StreamHandler<S> =
+            Box::new(move |state, incoming| Box::pin(async move { serve(&state, incoming).await }));
+        self.streams.push((kind, handler));
+        self
+    }
+
+    /// Runs a task until the daemon stops, which aborts it.
+    pub fn task(mut self, run: fn(Arc<S>) -> Task) -> Self {
+        self.tasks.push(Box::new(run));
+        self
+    }
+
+    /// Has the state add its warnings to updates.
+    pub fn adviser(mut self) -> Self
+    where
+        S: Adviser,
+    {
+        self.advisers.push(Box::new(|state| state));
+        self
+    }
+
+    /// Adds all of another feature, whose state is a part of this one.
+    pub fn with<T: Send + Sync + 'static>(mut self, other: Registration<T>, part: fn(&S) -> &Arc<T>) -> Self {
+        let part = move |state: Arc<S>| part(&state).clone();
+        self.routes.extend(other.routes.into_iter().map(|route| route.within(part)));
+        for (kind, serve) in other.streams {
+            self.streams.push((kind, Box::new(move |state, incoming| serve(part(state), incoming))));
+        }
+        for run in other.tasks {
+            self.tasks.push(Box::new(move |state| run(part(state))));
+        }
+        for adviser in other.advisers {
+            self.advisers.push(Box::new(move |state| adviser(part(state))));
+        }
+        self
+    }
+
+    /// Each route's path, and [who may use it](Route::access).
+    #[must_use]
+    pub fn rights(&self) -> Vec<(&'static str, Option<Access>)> {
+        self.routes.iter().map(|route| (route.path, route.access())).collect()
+    }
+
+    /// The kind of each handler of streams.
+    #[must_use]
+    pub fn stream_kinds(&self) -> Vec<StreamKind> {
+        self.streams.iter().map(|(kind, _)| *kind).collect()
+    }
+
+    /// Spawns the tasks, and returns what the API and the network are to serve.
+    pub fn start(self, state: Arc<S>, tasks: &mut JoinSet<()>) -> (Table, Streams<S>) {
+        let mut table = Table::default();
+        table.add(self.routes, &state);
+        table.advisers.extend(self.advisers.into_iter().map(|adviser| adviser(state.clone())));
+        for run in self.tasks {
+            tasks.spawn(run(state.clone()));
+        }
+        (table, Streams { state, handlers: self.streams })
+    }
+}
+
+/// The handlers of incoming streams.
+pub struct Streams<S> {
+    state: Arc<S>,
+    handlers: Vec<(StreamKind, StreamHandler<S>)>,
+}
+
+impl<S> Streams<S> {
+    /// Hands a stream to the handler of its kind, or refuses it. The transport limits how many a peer has open.
+    pub fn serve(&self, incoming: Incoming) {
+        let kind = StreamKind::of(&incoming.header);
+        if let Some((_, serve)) = self.handlers.iter().find(|(served, _)| Some(*served) == kind) {
+            tokio::spawn(serve(self.state.clone(), incoming));
+        } else {
+            warn!(peer = %incoming.peer, "a peer requested a kind of stream that this node does not serve; it may have a newer skein");
+            tokio::spawn(stream_kind::refuse(incoming.stream));
+        }
+    }
+}

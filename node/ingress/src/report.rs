@@ -1,0 +1,25 @@
+//! What a node's proxy reports of itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_netplan::endpoints::NameIn;
+
+use crate::{Ports, Problem};
+
+/// How this node's proxy does.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The ports that it listens on.
+    pub ports: BTreeSet<u16>,
+    /// Why it does not listen on the others.
+    pub closed: BTreeMap<u16, String>,
+    pub problems: BTreeSet<Problem>,
+    /// The Ingresses whose private names the internet has reached.
+    pub visited: Vec<NameIn>,
+}
+
+impl Report {
+    pub fn has_http(&self) -> bool {
+        self.ports.contains(&Ports::STANDARD.http)
+    }
+}

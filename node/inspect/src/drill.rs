@@ -1,0 +1,317 @@
+//! Drills: forecasts of what a loss would stop, and cutting a machine off for real. This is the protocol between the daemons.
+//!
+//! 1. A request is one line of JSON on a stream of its own, and so is its answer.
+//! 2. The leader makes the forecasts, because its view is up to date anyway. Building one would hold up another node's core.
+//! 3. The witnesses try the Services before the machine is cut off, and keep what they see until their next drill. The client keeps the
+//!    rest, so a drill can be led from the machine that is cut off, and outlives that machine's daemon.
+//! 4. The machine answers once its rules are written, and drops packets a moment later, or the answer would be dropped too.
+//! 5. Witnesses are told the names of Services, never addresses. An observer may ask for forecasts, and for nothing else.
+
+mod forecast;
+mod witness;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skein_api::backend::{AdminError, PeerStream, Stopped};
+use skein_api::stream_kind::StreamKind;
+use skein_core::node::Node;
+use skein_gossip::{NodeId, Now};
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::members::reported_addresses;
+use skein_handle::network::Wanted;
+use skein_kube::status::Status;
+use skein_network::CommandError;
+use skein_network::drill::{self as cut, Traffic};
+use skein_status::drill::{self as wire, Drill, Forecast, MAX_SECONDS, MIN_SECONDS};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, warn};
+
+use self::forecast::Forecasts;
+use self::witness::{Seen, Witness};
+use crate::Inspector;
+
+/// The longest request and answer, in bytes. A longer one is cut off, and so unreadable.
+const MAX_REQUEST_BYTES: u64 = 1 << 20;
+const MAX_ANSWER_BYTES: u64 = 32 << 20;
+/// How long a peer may take for a request that needs no forecast, for one that does, and for the status.
+const PEER_TIMEOUT: Duration = Duration::from_secs(8);
+const FORECAST_TIMEOUT: Duration = Duration::from_secs(40);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long after its answer a machine begins to drop packets.
+const CUT_AFTER: Duration = Duration::from_millis(500);
+/// The most machines that try the Services.
+const MAX_WITNESSES: usize = 8;
+
+/// Why a drill or a forecast fails.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+    #[error(transparent)]
+    Filter(#[from] CommandError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("a message about a drill is unreadable: {0}")]
+    Unreadable(#[from] serde_json::Error),
+    #[error("no answer came within {} s", .0.as_secs())]
+    Timeout(Duration),
+    /// With the reason, and what to do.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// What a daemon asks of another.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Request {
+    /// With `brief`, only what the status may mention, and possibly of a while ago.
+    Forecasts {
+        brief: bool,
+    },
+    /// Checks that a drill may begin, and predicts it.
+    Plan {
+        machine: String,
+        seconds: u64,
+    },
+    /// Begins to try these Services.
+    Witness {
+        id: u64,
+        machine: NodeId,
+        seconds: u64,
+        services: Vec<(String, String)>,
+    },
+    Cut {
+        seconds: u64,
+    },
+    Seen {
+        id: u64,
+    },
+}
+
+/// This node's part in drills.
+pub(crate) struct Drills {
+    core: CoreHandle,
+    network: watch::Receiver<Wanted>,
+    /// Where this daemon listens for peers.
+    port: u16,
+    forecasts: Arc<Forecasts>,
+    witness: Witness,
+}
+
+impl Drills {
+    pub(crate) fn new(
+        core: &CoreHandle,
+        images: &Arc<skein_images::Images>,
+        network: &watch::Receiver<Wanted>,
+        port: u16,
+    ) -> Arc<Self> {
+        let forecasts = Forecasts::new(core.clone(), images.clone());
+        let port = if port == 0 { skein_network::tunnel::PORT } else { port };
+        Arc::new(Drills { core: core.clone(), network: network.clone(), port, forecasts, witness: Witness::default() })
+    }
+
+    /// Answers a peer.
+    pub(crate) async fn serve(&self, peer: NodeId, mut stream: PeerStream) {
+        let answered = async {
+            let request = read(&mut stream, MAX_REQUEST_BYTES, PEER_TIMEOUT).await?;
+            let is_observer = query(&self.core, move |node, _| node.store().members().is_observer(&peer)).await?;
+            if is_observer && !matches!(request, Request::Forecasts { .. }) {
+                return Err(Error::Refused("an observer leads no drill; run it on a member".to_owned()));
+            }
+            self.answer(request).await
+        };
+        let answer = Box::pin(answered).await.map_err(|error| error.to_string());
+        if let Ok(Err(error)) = timeout(PEER_TIMEOUT, write(&mut stream, json!(answer))).await {
+            debug!(%peer, %error, "an answer about a drill was not taken");
+        }
+    }
+
+    async fn answer(&self, request: Request) -> Result<Value, Error> {
+        match request {
+            Request::Forecasts { brief: true } => Ok(json!(self.forecasts.brief().await?)),
+            Request::Forecasts { brief: false } => Ok(json!(*self.forecasts.fresh().await?)),
+            Request::Plan { machine, seconds } => Ok(json!(self.forecasts.plan(machine, checked(seconds)?).await?)),
+            Request::Witness { id, machine, seconds, services } => {
+                self.witness.begin(&self.core, id, machine, checked(seconds)?, services).await.map(|()| Value::Null)
+            }
+            Request::Cut { seconds } => self.cut(Duration::from_secs(checked(seconds)?)).await.map(|()| Value::Null),
+            Request::Seen { id } => Ok(json!(self.witness.seen(id)?)),
+        }
+    }
+
+    async fn cut(&self, length: Duration) -> Result<(), Error> {
+        let wanted = self.network.borrow().clone();
+        let lacks = "it has no part of the pod network, whose packet filter a drill needs; see: skein why node/NAME";
+        let plan = wanted.plan().ok_or_else(|| Error::Refused(lacks.to_owned()))?;
+        let is_cut_off = wanted.is_cut_off;
+        if *is_cut_off.borrow() {
+            return Err(Error::Refused("its last drill is not over yet".to_owned()));
+        }
+        let peers = query(&self.core, |node, _| reported_addresses(node)).await?.into_values().flatten().collect();
+        cut::prepare(&Traffic { port: self.port, peers, outside: plan.outside.clone() }).await?;
+        tokio::spawn(async move {
+            sleep(CUT_AFTER).await;
+            match cut::begin(length).await {
+                Ok(()) => {
+                    warn!(seconds = length.as_secs(), "a drill cuts this machine off from its cluster");
+                    is_cut_off.send_replace(true);
+                }
+                // The witnesses report that they never missed it.
+                Err(error) => warn!(%error, "a drill did not begin"),
+            }
+        });
+        Ok(())
+    }
+}
+
+fn checked(seconds: u64) -> Result<u64, Error> {
+    if (MIN_SECONDS..=MAX_SECONDS).contains(&seconds) {
+        return Ok(seconds);
+    }
+    Err(Error::Refused(format!("a drill lasts from {MIN_SECONDS} s to {MAX_SECONDS} s, not {seconds} s")))
+}
+
+async fn query<T: Send + 'static>(
+    core: &CoreHandle,
+    reading: impl FnOnce(&mut Node, Now) -> T + Send + 'static,
+) -> Result<T, Error> {
+    core.query(reading).await.map_err(|_| Error::Stopped(Stopped))
+}
+
+async fn read<T: DeserializeOwned>(stream: &mut PeerStream, max_bytes: u64, within: Duration) -> Result<T, Error> {
+    let (mut reader, mut line) = (BufReader::new(stream.take(max_bytes)), Vec::new());
+    timeout(within, reader.read_until(b'\n', &mut line)).await.map_err(|_| Error::Timeout(within))??;
+    Ok(serde_json::from_slice(&line)?)
+}
+
+async fn write(stream: &mut PeerStream, message: Value) -> io::Result<()> {
+    stream.write_all(format!("{message}\n").as_bytes()).await?;
+    stream.shutdown().await
+}
+
+/// Asks a member, which may be this node.
+async fn call<T: DeserializeOwned>(
+    inspector: &Inspector,
+    peer: NodeId,
+    request: Request,
+    within: Duration,
+) -> Result<T, Error> {
+    let exchange = async {
+        if peer == inspector.handle.me {
+            return inspector.drills.answer(request).await;
+        }
+        let opened = inspector.handle.api.backend.open_peer(peer, StreamKind::Drill.header().into()).await;
+        let mut stream = opened.map_err(|error| io::Error::other(error.to_string()))?;
+        write(&mut stream, json!(request)).await?;
+        read::<Result<Value, String>>(&mut stream, MAX_ANSWER_BYTES, within).await?.map_err(Error::Refused)
+    };
+    let answer = timeout(within, Box::pin(exchange)).await.map_err(|_| Error::Timeout(within))??;
+    Ok(serde_json::from_value(answer)?)
+}
+
+/// Who makes forecasts, and whether it leads: this node does during an election, and beside earlier releases.
+async fn forecaster(inspector: &Inspector) -> Result<(NodeId, bool), Error> {
+    query(&inspector.handle.core, |node, _| {
+        let leader = node.leadership().leader.filter(|_| node.release() >= StreamKind::Drill.since());
+        (leader.unwrap_or(node.me()), leader.is_some())
+    })
+    .await
+}
+
+/// See [`crate::facts::FactSource::forecasts`].
+pub(crate) async fn forecasts(inspector: &Inspector, brief: bool) -> Result<Vec<Forecast>, Error> {
+    let (peer, leads) = forecaster(inspector).await?;
+    if brief && !leads {
+        return Ok(Vec::new());
+    }
+    call(inspector, peer, Request::Forecasts { brief }, if brief { STATUS_TIMEOUT } else { FORECAST_TIMEOUT }).await
+}
+
+/// Answers a client's [`wire::Request`].
+pub(crate) async fn serve(inspector: &Inspector, request: &[u8]) -> Result<Value, Status> {
+    Ok(lead(inspector, request).await.map_err(|error| AdminError(error.to_string()))?)
+}
+
+async fn lead(inspector: &Inspector, request: &[u8]) -> Result<Value, Error> {
+    let members: BTreeMap<String, NodeId> = query(&inspector.handle.core, |node, _| {
+        let active = node.store().members().active().iter();
+        active.map(|id| (node.projection().node_name(id).to_string(), *id)).collect()
+    })
+    .await?;
+    let drill = match serde_json::from_slice(request)? {
+        wire::Request::Begin { machine, seconds } => begin(inspector, &members, machine, checked(seconds)?).await?,
+        wire::Request::Report(drill) => report(inspector, &members, *drill).await,
+    };
+    Ok(json!(drill))
+}
+
+async fn begin(
+    inspector: &Inspector,
+    members: &BTreeMap<String, NodeId>,
+    name: String,
+    seconds: u64,
+) -> Result<Drill, Error> {
+    let unknown = || Error::Refused(format!("there is no machine \"{name}\"; list them with: skein peers"));
+    let machine = *members.get(&name).ok_or_else(unknown)?;
+    let plan = Request::Plan { machine: name.clone(), seconds };
+    let mut drill: Drill = call(inspector, forecaster(inspector).await?.0, plan, FORECAST_TIMEOUT).await?;
+    let services = drill.services.iter().map(|service| (service.namespace.clone(), service.name.clone())).collect();
+    let request = Request::Witness { id: drill.id, machine, seconds, services };
+    for (witness, begun) in call_witnesses::<()>(inspector, members, &drill.witnesses, &request).await {
+        begun.map_err(|error| Error::Refused(format!("{witness} cannot watch the drill: {error}")))?;
+    }
+    match call::<()>(inspector, machine, Request::Cut { seconds }, PEER_TIMEOUT).await {
+        Ok(()) => {}
+        Err(Error::Timeout(_)) => drill.warnings.push(format!("{name} has not confirmed that it is cut off")),
+        Err(error) => return Err(Error::Refused(format!("{name} cannot be cut off: {error}"))),
+    }
+    Ok(drill)
+}
+
+async fn report(inspector: &Inspector, members: &BTreeMap<String, NodeId>, mut drill: Drill) -> Drill {
+    let answers = call_witnesses::<Seen>(inspector, members, &drill.witnesses, &Request::Seen { id: drill.id }).await;
+    for (witness, seen) in answers {
+        let seen = match seen {
+            Ok(seen) => seen,
+            Err(error) => {
+                drill.warnings.push(format!("what {witness} saw is missing: {error}"));
+                continue;
+            }
+        };
+        if !seen.has_missed_machine {
+            drill.warnings.push(format!("{witness} never lost contact with {}", drill.forecast.lost));
+        }
+        for (service, seconds) in drill.services.iter_mut().zip(seen.seconds_without_answer) {
+            service.seconds_without_answer = service.seconds_without_answer.max(seconds);
+        }
+    }
+    drill
+}
+
+async fn call_witnesses<T: DeserializeOwned>(
+    inspector: &Inspector,
+    members: &BTreeMap<String, NodeId>,
+    witnesses: &[String],
+    request: &Request,
+) -> Vec<(String, Result<T, Error>)> {
+    let mut calls = Vec::new();
+    for name in witnesses.iter().take(MAX_WITNESSES) {
+        calls.push(async move {
+            let answer = match members.get(name) {
+                Some(id) => call(inspector, *id, request.clone(), PEER_TIMEOUT).await,
+                None => Err(Error::Refused("it is no member".to_owned())),
+            };
+            (name.clone(), answer)
+        });
+    }
+    join_all(calls).await
+}

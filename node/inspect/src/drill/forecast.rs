@@ -1,0 +1,248 @@
+//! Makes forecasts. The core only hands out its view, which shares what is large; the scheduler runs on another thread.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skein_api::shell::now_ms;
+use skein_api::stream_kind::StreamKind;
+use skein_control::controllers::drill::{self as control, Cause, Loss};
+use skein_control::view::View;
+use skein_core::node::Node;
+use skein_gossip::NodeId;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::members::status_of;
+use skein_images::Images;
+use skein_status::drill::{Drill, Forecast, LocalData, Prediction, Scope, Service, Stop};
+use skein_values::compose::PROJECT_LABEL;
+use tokio::sync::{Mutex, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::witness::MAX_SERVICES;
+use super::{Error, MAX_WITNESSES, query};
+
+/// The most stops in one forecast; further ones are counted.
+const MAX_STOPS: usize = 64;
+/// The most namespaces whose first stop is offered to the status.
+const MAX_NAMESPACES: usize = 256;
+/// Forecasts that take longer than this are not made for every status. They are made again after [`REST_FACTOR`] times as long as they
+/// took, and not shown once they are older than that and [`MAX_AGE`].
+const QUICK: Duration = Duration::from_millis(50);
+const REST_FACTOR: u32 = 20;
+const MAX_AGE: Duration = Duration::from_secs(300);
+
+pub(super) struct Forecasts {
+    core: CoreHandle,
+    images: Arc<Images>,
+    /// Held while forecasts are made.
+    turn: Arc<Mutex<()>>,
+    last: watch::Sender<Option<Made>>,
+}
+
+#[derive(Clone)]
+struct Made {
+    begun: Instant,
+    took: Duration,
+    all: Arc<Vec<Forecast>>,
+}
+
+impl Forecasts {
+    pub(super) fn new(core: CoreHandle, images: Arc<Images>) -> Arc<Self> {
+        Arc::new(Forecasts { core, images, turn: Arc::default(), last: watch::Sender::new(None) })
+    }
+
+    async fn copy(&self) -> Result<control::Drill, Error> {
+        let images = self.images.holders_of_own().await;
+        let (view, voters, strict) =
+            query(&self.core, |node, now| (node.view(now), node.voter_weights(), node.strict_workloads())).await?;
+        blocking(move || control::Drill::new(view, voters, images).with_strict(strict)).await
+    }
+
+    /// For each machine and each site, as of now. Requests that wait together share one answer.
+    pub(super) async fn fresh(self: &Arc<Self>) -> Result<Arc<Vec<Forecast>>, Error> {
+        let requested_at = Instant::now();
+        let turn = self.turn.clone().lock_owned().await;
+        let last = self.last.borrow().clone();
+        if let Some(last) = last.filter(|last| last.begun >= requested_at) {
+            return Ok(last.all);
+        }
+        let this = self.clone();
+        // Spawned, so that the work is kept if its client gives up.
+        let made = tokio::spawn(async move {
+            let (_turn, begun) = (turn, Instant::now());
+            let drill = this.copy().await?;
+            let all = Arc::new(blocking(move || of_all(&drill)).await?);
+            this.last.send_replace(Some(Made { begun, took: begun.elapsed(), all: all.clone() }));
+            Ok::<_, Error>(all)
+        });
+        made.await.map_err(io::Error::other)?
+    }
+
+    /// The first notable stop of each namespace. A large cluster answers with those of a while ago, or with none at first.
+    pub(super) async fn brief(self: &Arc<Self>) -> Result<Vec<Forecast>, Error> {
+        let last = self.last.borrow().clone();
+        let Some(slow) = last.filter(|last| last.took > QUICK) else { return Ok(firsts(&self.fresh().await?)) };
+        let (age, rest) = (slow.begun.elapsed(), slow.took * REST_FACTOR);
+        if age > rest && self.turn.try_lock().is_ok() {
+            let this = self.clone();
+            // It fails only if the daemon stops.
+            tokio::spawn(async move { drop(this.fresh().await) });
+        }
+        Ok(if age > rest + MAX_AGE { Vec::new() } else { firsts(&slow.all) })
+    }
+
+    /// A drill that has not begun.
+    pub(super) async fn plan(&self, machine: String, seconds: u64) -> Result<Drill, Error> {
+        let drill = self.copy().await?;
+        let (forecast, loss, others) = blocking(move || predict(&drill, &machine)).await?.map_err(Error::Refused)?;
+        let lost = forecast.lost.clone();
+        let (witnesses, mut services) =
+            query(&self.core, move |node, _| (witnesses(node, &others), services(node, &lost, &loss))).await?;
+        if witnesses.is_empty() {
+            let why = "no other machine has a part of the pod network, so none could watch the drill";
+            return Err(Error::Refused(why.to_owned()));
+        }
+        services.sort_by_key(|service| Reverse(service.predicted as u8));
+        let left_out = services.len().saturating_sub(MAX_SERVICES);
+        services.truncate(MAX_SERVICES);
+        let warnings = Vec::from_iter((left_out > 0).then(|| format!("{left_out} further Services are not tried")));
+        Ok(Drill { id: now_ms(), seconds, forecast, witnesses, services, warnings })
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    Ok(spawn_blocking(work).await.map_err(io::Error::other)?)
+}
+
+/// The machines by name, then the sites.
+fn of_all(drill: &control::Drill) -> Vec<Forecast> {
+    let mut machines: Vec<_> = drill.view().nodes.values().filter(|node| !node.lost).collect();
+    machines.sort_by_key(|node| node.name.clone());
+    let machines = machines.into_iter().map(|node| (Scope::Machine, &*node.name, BTreeSet::from([node.id])));
+    let sites = drill.sites().into_iter().map(|(name, nodes)| (Scope::Site, name, nodes));
+    machines
+        .chain(sites)
+        .map(|(scope, name, lost)| forecast(drill, scope, name, &lost, &drill.without(&lost)))
+        .collect()
+}
+
+fn forecast(drill: &control::Drill, scope: Scope, name: &str, lost: &BTreeSet<NodeId>, loss: &Loss) -> Forecast {
+    let mut machines: Vec<String> = lost.iter().map(|node| drill.view().node_name(node)).collect();
+    machines.sort_unstable();
+    Forecast {
+        lost: name.to_owned(),
+        scope,
+        machines,
+        majority_remains: loss.majority_remains,
+        moves: loss.moves,
+        stops: loss.stops.iter().take(MAX_STOPS).map(|stop| in_words(drill.view(), stop)).collect(),
+        more: loss.stops.len().saturating_sub(MAX_STOPS),
+        moves_in: loss.moves_in.clone(),
+        more_in: loss.stops.iter().skip(MAX_STOPS).filter_map(|stop| stop.key.namespace()).map(str::to_owned).collect(),
+    }
+}
+
+/// What a command could move of the data that stops something.
+fn local_data(view: &View, stop: &control::Stop) -> LocalData {
+    let workload = view.workload(&stop.key);
+    let sets = workload.into_iter().flat_map(|workload| &workload.sets).filter(|set| !set.slots.is_empty());
+    let templates = Vec::from_iter(sets.map(|set| &set.spec.template));
+    let has_project_path = templates.iter().any(|it| it.needs.keeps_data && it.labels.contains_key(PROJECT_LABEL));
+    let namespace = stop.key.namespace().unwrap_or_default();
+    let mut claims = Vec::new();
+    for known in view.volume_claims.values().filter(|known| known.key.namespace() == Some(namespace)) {
+        let name = known.key.name();
+        let is_meant =
+            known.key == stop.key || templates.iter().any(|it| it.needs.volume_claims.iter().any(|own| own == name));
+        // A PersistentVolume that somebody wrote cannot be converted.
+        if is_meant && !known.claim.is_copied && known.claim.volume.is_none() {
+            claims.push(format!("{namespace}/{name}"));
+        }
+    }
+    LocalData { claims, has_project_path }
+}
+
+fn in_words(view: &View, stop: &control::Stop) -> Stop {
+    let command = if stop.cause == Cause::LocalData { local_data(view, stop).advice() } else { None };
+    let (kind, namespace, name) = (stop.key.kind().as_str(), stop.key.namespace().unwrap_or_default(), stop.key.name());
+    let whole = format!("{} {namespace}/{name}", kind.split_once('.').map_or(kind, |(short, _)| short));
+    let (pods, remaining) = (stop.pods, stop.remaining);
+    Stop {
+        what: if remaining == 0 { whole } else { format!("{pods} of {} pods of {whole}", pods + remaining) },
+        why: stop.cause.why(),
+        advice: command.unwrap_or_else(|| stop.cause.advice().to_owned()),
+        kind: kind.to_owned(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        remaining,
+        is_transient: stop.cause.is_transient(),
+    }
+}
+
+/// Enough for the status of any user, since rights go by namespace.
+fn firsts(all: &[Forecast]) -> Vec<Forecast> {
+    let (mut namespaces, mut firsts) = (BTreeSet::new(), Vec::new());
+    for forecast in all {
+        let notable = forecast.stops.iter().filter(|stop| stop.is_notable());
+        let is_first = |stop: &&Stop| namespaces.len() < MAX_NAMESPACES && namespaces.insert(stop.namespace.clone());
+        let stops: Vec<Stop> = notable.filter(is_first).cloned().collect();
+        if !stops.is_empty() {
+            firsts.push(Forecast { stops, ..forecast.clone() });
+        }
+    }
+    firsts
+}
+
+/// What the loss of one machine would do, and the other machines that run pods; or why it may not be cut off.
+fn predict(drill: &control::Drill, machine: &str) -> Result<(Forecast, Loss, Vec<NodeId>), String> {
+    let view = drill.view();
+    if view.release.number < StreamKind::Drill.since() {
+        return Err("a drill needs this release of skein on all machines; upgrade them first".to_owned());
+    }
+    if let Some(obstacle) = drill.obstacle() {
+        return Err(format!("no drill now: {obstacle}"));
+    }
+    let found = view.nodes.values().find(|node| *node.name == *machine && !node.lost);
+    let lost = BTreeSet::from([found.ok_or_else(|| format!("{machine} is away already"))?.id]);
+    let others = view.nodes.values().filter(|node| !node.lost && !node.observes && !lost.contains(&node.id));
+    let loss = drill.without(&lost);
+    Ok((forecast(drill, Scope::Machine, machine, &lost, &loss), loss, others.map(|node| node.id).collect()))
+}
+
+fn witnesses(node: &Node, others: &[NodeId]) -> Vec<String> {
+    let able = others.iter().filter(|id| status_of(node, id).is_some_and(|status| status.network.address.is_some()));
+    let mut names: Vec<String> =
+        able.take(MAX_WITNESSES).map(|id| node.projection().node_name(id).to_string()).collect();
+    names.sort_unstable();
+    names
+}
+
+/// The Services that lead to ready pods.
+fn services(node: &Node, machine: &str, loss: &Loss) -> Vec<Service> {
+    let Some(seen) = node.projection().network() else { return Vec::new() };
+    let mut services = Vec::new();
+    for (name, _) in seen.endpoints.services() {
+        let (mut stay, mut go, mut stop) = (0_usize, 0_usize, 0_usize);
+        for endpoint in seen.endpoints.of(name).filter(|endpoint| endpoint.ready) {
+            match &endpoint.pod {
+                None => {}
+                Some((_, uid)) if loss.stopped_pods.contains(uid) => stop += 1,
+                Some(_) if endpoint.node.as_deref() == Some(machine) => go += 1,
+                Some(_) => stay += 1,
+            }
+        }
+        let predicted = match (stay, go, stop) {
+            (0, 0, 0) => continue,
+            (_, 0, 0) => Prediction::Unaffected,
+            (0, 0, _) => Prediction::Stops,
+            (0, _, _) => Prediction::Moves,
+            _ => Prediction::Continues,
+        };
+        let (namespace, name) = (name.0.to_string(), name.1.to_string());
+        services.push(Service { namespace, name, predicted, seconds_without_answer: None });
+    }
+    services
+}

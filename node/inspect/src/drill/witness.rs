@@ -1,0 +1,104 @@
+//! Connects to Services once a second during a drill, and keeps count until the next one.
+
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use skein_core::node::Node;
+use skein_gossip::NodeId;
+use skein_handle::core_handle::CoreHandle;
+use skein_netplan::plan::Protocol;
+use skein_status::drill::AFTER_SECONDS;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{interval, timeout};
+
+use super::{Error, query};
+
+const TRY_EVERY: Duration = Duration::from_secs(1);
+/// Shorter, so that no second is skipped.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
+/// The most Services that are tried; further ones are not.
+pub(super) const MAX_SERVICES: usize = 256;
+
+/// What a witness has seen so far.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Seen {
+    id: u64,
+    pub(super) has_missed_machine: bool,
+    /// For each Service in the request's order. `None`: it is not tried.
+    pub(super) seconds_without_answer: Vec<Option<u64>>,
+}
+
+#[derive(Default)]
+pub(super) struct Witness(watch::Sender<Seen>);
+
+impl Witness {
+    /// Returns after a first round. What does not answer in that is left out: a policy may keep this machine from it.
+    pub(super) async fn begin(
+        &self,
+        core: &CoreHandle,
+        id: u64,
+        machine: NodeId,
+        seconds: u64,
+        services: Vec<(String, String)>,
+    ) -> Result<(), Error> {
+        let addresses: Vec<Option<SocketAddrV4>> =
+            query(core, move |node, _| services.iter().take(MAX_SERVICES).map(|name| address(node, name)).collect())
+                .await?;
+        let answered = try_all(&addresses).await;
+        let addresses: Vec<_> = addresses.into_iter().zip(answered).map(|(to, is_up)| to.filter(|_| is_up)).collect();
+        let seconds_without_answer = addresses.iter().map(|to| to.map(|_| 0)).collect();
+        self.0.send_replace(Seen { id, has_missed_machine: false, seconds_without_answer });
+        let (core, seen) = (core.clone(), self.0.clone());
+        tokio::spawn(async move {
+            let mut ticks = interval(TRY_EVERY);
+            for _ in 0..seconds + AFTER_SECONDS {
+                ticks.tick().await;
+                let answered = try_all(&addresses).await;
+                let Ok(is_alive) = core.query(move |node, _| node.alive().contains(&machine)).await else { return };
+                if seen.borrow().id != id {
+                    // Another drill has begun.
+                    return;
+                }
+                seen.send_modify(|seen| seen.add(&answered, is_alive));
+            }
+        });
+        Ok(())
+    }
+
+    pub(super) fn seen(&self, id: u64) -> Result<Seen, Error> {
+        let forgotten = || Error::Refused("its daemon was restarted, or has watched another drill since".to_owned());
+        Some(self.0.borrow().clone()).filter(|seen| seen.id == id).ok_or_else(forgotten)
+    }
+}
+
+impl Seen {
+    /// Counts one second.
+    fn add(&mut self, answered: &[bool], is_alive: bool) {
+        self.has_missed_machine |= !is_alive;
+        for (seconds, is_up) in self.seconds_without_answer.iter_mut().zip(answered) {
+            *seconds = seconds.map(|seconds| seconds + u64::from(!*is_up));
+        }
+    }
+}
+
+/// A Service's address, with its first TCP port.
+fn address(node: &Node, (namespace, name): &(String, String)) -> Option<SocketAddrV4> {
+    let name = (Arc::<str>::from(namespace.as_str()), Arc::<str>::from(name.as_str()));
+    let spec = node.projection().network()?.endpoints.spec(&name)?;
+    Some(SocketAddrV4::new(spec.address?, spec.ports.iter().find(|port| port.protocol == Protocol::Tcp)?.port))
+}
+
+async fn try_all(addresses: &[Option<SocketAddrV4>]) -> Vec<bool> {
+    let tries: Vec<_> = addresses.iter().copied().map(answers).collect();
+    join_all(tries).await
+}
+
+async fn answers(address: Option<SocketAddrV4>) -> bool {
+    let Some(address) = address else { return false };
+    matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}

@@ -1,0 +1,203 @@
+//! Reads from the core what the cluster's status needs beyond objects: API addresses, checkups, backups, and conflicts as data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use serde_json::Value;
+use skein_api::backend::{AdminError, Stopped};
+use skein_core::node::Node;
+use skein_crdt_state::{Kind, layout};
+use skein_gossip::Now;
+use skein_handle::members::status_of;
+use skein_ingress::{Problem, Report};
+use skein_kube::resource::{EVENTS, SERVED, SERVICE_ACCOUNTS};
+use skein_model::conflicts::{self, Conflict, Setting};
+use skein_model::consistency::Consistency;
+use skein_model::custom;
+use skein_model::rendered::{ApiRef, rfc3339};
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress::INGRESS_KIND;
+use skein_status::drill::Forecast;
+use skein_status::{Backups, Checkup, FailingTarget, MAX_TROUBLES, MergedValue, SiteFacts};
+use skein_wire::{LeaderInfo, PeerInfo};
+
+use crate::peers::{leader, peers};
+use crate::why::why;
+use crate::{Inspector, checkup, notify};
+
+/// What `/skein/v1/status` needs beyond objects.
+#[derive(Debug, Clone, Default)]
+pub struct Overview {
+    /// This node's name.
+    pub name: String,
+    /// Each node's API address, by name.
+    pub api_addresses: BTreeMap<String, String>,
+    /// Each field in conflict: its object, its path and its values.
+    pub conflicts: Vec<(ApiRef, String, Vec<MergedValue>)>,
+    /// The custom kinds that have objects, with or without a definition; also that of definitions.
+    pub custom_kinds: Vec<Kind>,
+    /// What is wrong with Ingresses on every node alike: the reason of its event, and its message.
+    pub ingress_problems: Vec<(ApiRef, &'static str, String)>,
+    /// The Ingresses that no other controller serves.
+    pub served_ingresses: BTreeSet<NameIn>,
+    /// What the live nodes have found out, by name.
+    pub checkups: BTreeMap<String, Checkup>,
+    /// How backups are doing, if there are any.
+    pub backups: Option<Backups>,
+    /// The targets of notifications that keep failing.
+    pub failing_targets: Vec<FailingTarget>,
+    /// Where the nodes are.
+    pub sites: SiteFacts,
+    /// The ServiceAccounts that need a majority.
+    pub strict_accounts: Vec<(ApiRef, Consistency)>,
+    /// Whether this node refuses them now.
+    pub lacks_majority: bool,
+}
+
+/// The node, as the routes that only read see it, so that they can be tested without a cluster.
+pub trait FactSource: Send + Sync {
+    /// All members, those that left included.
+    fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>>;
+
+    /// The leader that this node follows, if there is one now.
+    fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>>;
+
+    /// See [`Overview`].
+    fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>>;
+
+    /// What would stop without each machine and each site; it may take many seconds. `is_brief`: only what the status may mention,
+    /// within half a second.
+    fn forecasts(&self, is_brief: bool) -> BoxFuture<'_, Result<Vec<Forecast>, AdminError>>;
+
+    /// Explains an object's state, line by line: a pod by its name, anything else as `KIND/NAME`.
+    fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>>;
+
+    /// The hash of everything that is replicated, in hexadecimal.
+    fn state_hash(&self) -> BoxFuture<'_, Result<String, AdminError>>;
+}
+
+impl FactSource for Inspector {
+    fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>> {
+        let refused = self.handle.net.refused();
+        async move { self.handle.query(move |node, _| peers(node, &refused)).await.map_err(AdminError::from) }.boxed()
+    }
+
+    fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>> {
+        async move { self.handle.query(|node, now| leader(node, now)).await.map_err(AdminError::from) }.boxed()
+    }
+
+    fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {
+        let (proxy, core) = (self.machine.proxy.borrow().clone(), self.handle.core.clone());
+        self.handle.query(move |node, now| overview(node, now, &proxy, core.custom_kinds(node))).boxed()
+    }
+
+    fn forecasts(&self, is_brief: bool) -> BoxFuture<'_, Result<Vec<Forecast>, AdminError>> {
+        crate::drill::forecasts(self, is_brief).map(|all| all.map_err(|error| AdminError(error.to_string()))).boxed()
+    }
+
+    fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>> {
+        async move {
+            let proxy = self.machine.proxy.borrow().clone();
+            let lines = self.handle.query(move |node, now| why(node, now, &proxy, &namespace, &object)).await?;
+            lines.map_err(AdminError)
+        }
+        .boxed()
+    }
+
+    fn state_hash(&self) -> BoxFuture<'_, Result<String, AdminError>> {
+        let hash = self.handle.query(|node, _| hex::encode(node.store().state_hash()));
+        async move { hash.await.map_err(AdminError::from) }.boxed()
+    }
+}
+
+fn overview(node: &Node, now: Now, proxy: &Report, custom_kinds: Vec<Kind>) -> Overview {
+    let members = node.store().members().iter().filter(|member| member.is_active());
+    let addresses = members.filter_map(|member| {
+        Some((node.projection().node_name(&member.id).to_string(), status_of(node, &member.id)?.api_address))
+    });
+    // The checkups have every node's ports.
+    let problems =
+        proxy.problems.iter().filter(|problem| !problem.is_expected && problem.reason != Problem::PORT_IN_USE);
+    let problems = problems.map(|problem| {
+        let (namespace, name) = problem.ingress.clone();
+        (ApiRef { kind: Kind::new(INGRESS_KIND), namespace, name }, problem.reason, problem.message.clone())
+    });
+    let alive = node.alive().iter().filter(|id| node.store().members().is_active(id));
+    let checkups =
+        alive.filter_map(|id| Some((node.projection().node_name(id).to_string(), checkup::of_member(node, id)?)));
+    let backups = skein_backup_jobs::health(node).map(|health| Backups {
+        every_ms: health.every_ms,
+        scheduled_ms: health.scheduled_ms,
+        last_good_ms: health.last_good_ms,
+        failure: health.failure,
+    });
+    let conflicts = in_conflict(node).into_iter().flat_map(|object| {
+        let stored = node.projection().key_of(&object).and_then(|key| node.store().object(key));
+        let found = stored.map(|stored| conflicts::of(node.store(), stored)).unwrap_or_default();
+        found.into_iter().map(move |conflict| (object.clone(), conflict.path.to_string(), values(node, &conflict)))
+    });
+    let strict_accounts = node.strict_accounts().into_iter().map(|(namespace, name, consistency)| {
+        (ApiRef { kind: SERVICE_ACCOUNTS.kind(), namespace: namespace.into(), name: name.into() }, consistency)
+    });
+    Overview {
+        strict_accounts: strict_accounts.collect(),
+        lacks_majority: node.lacks_majority(now),
+        name: node.projection().node_name(&node.me()).to_string(),
+        api_addresses: addresses.collect(),
+        conflicts: conflicts.take(MAX_TROUBLES).collect(),
+        custom_kinds,
+        ingress_problems: problems.collect(),
+        served_ingresses: node.served_ingresses().into_iter().map(|(_, name, _)| name).collect(),
+        checkups: checkups.collect(),
+        backups,
+        failing_targets: notify::failing(node),
+        sites: super::places::facts(node),
+    }
+}
+
+/// The objects with a conflict. Each has an event, which spares reading every field of the cluster.
+fn in_conflict(node: &Node) -> BTreeSet<ApiRef> {
+    let kind = EVENTS.kind();
+    let events = node
+        .projection()
+        .list(&kind, None)
+        .filter(|(_, event)| event.key.is_none() && event.value["reason"] == "MergeConflict");
+    let object = |about: &Value| {
+        if let Some(object) = custom_object(node, about) {
+            return Some(object);
+        }
+        let resource = SERVED.iter().find(|resource| about["kind"] == resource.kind_name)?;
+        let namespace = about["namespace"].as_str().filter(|_| resource.namespaced).unwrap_or_default();
+        Some(ApiRef { kind: resource.kind(), namespace: namespace.into(), name: about["name"].as_str()?.into() })
+    };
+    events.filter_map(|(_, event)| object(&event.value["involvedObject"])).collect()
+}
+
+/// The custom object or definition that an event is about.
+fn custom_object(node: &Node, about: &Value) -> Option<ApiRef> {
+    let (group, _) = about["apiVersion"].as_str()?.split_once('/')?;
+    let shown = format!("{}.{group}", about["kind"].as_str()?);
+    let kind = custom::stored_kind(node.store(), &Kind::new(&shown))?;
+    let namespace = about["namespace"].as_str().unwrap_or_default();
+    let object = ApiRef { kind, namespace: namespace.into(), name: about["name"].as_str()?.into() };
+    // A definition of a built-in kind has no objects.
+    node.projection().get(&object).is_some().then_some(object)
+}
+
+fn values(node: &Node, conflict: &Conflict) -> Vec<MergedValue> {
+    let value = |(index, setting): (usize, &Setting)| MergedValue {
+        text: setting.value.clone(),
+        user: setting.user.clone(),
+        manager: setting.manager.clone(),
+        machine: node
+            .store()
+            .members()
+            .get(&setting.node)
+            .map_or_else(|| setting.node.short(), |member| member.name.clone()),
+        time: rfc3339(setting.stamp.millis()),
+        stands: index == 0,
+        patch: setting.plain.as_ref().map(|plain| layout::unflatten([(&conflict.path, plain)].into_iter())),
+    };
+    std::iter::once(&conflict.kept).chain(&conflict.lost).enumerate().map(value).collect()
+}

@@ -1,0 +1,260 @@
+//! Sends the messages that `skein-notify` decides on, and answers `skein notify`. The targets are the keys of a Secret,
+//! and their records those of a ConfigMap, so every node has both.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use futures::future::join_all;
+use serde_json::{Value, json};
+use skein_api::access::authenticate::{ROOT, master};
+use skein_api::backend::{AdminError, ApiRef, Stopped};
+use skein_api::shell::{Shell, now_ms};
+use skein_api::writer::{Address, Writer};
+use skein_core::node::Node;
+use skein_handle::Handle;
+use skein_kube::resource::{CONFIG_MAPS, Resource, SECRETS};
+use skein_kube::status::Status as ApiError;
+use skein_notify::{Edits, Listed, MAX_TARGETS, Message, Notifier, Records, Request, SendError, Target, TargetError};
+use skein_status::FailingTarget;
+use tracing::warn;
+
+use crate::Inspector;
+use send::send;
+
+mod send;
+
+/// The Secret and the ConfigMap. The name is also the field manager.
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "skein-notify";
+/// How often the leader looks at the status, if there are targets.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+    #[error(transparent)]
+    Target(#[from] TargetError),
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    // The parser's own message could repeat the URL.
+    #[error("the request is unreadable; use the daemon's own skein")]
+    Request,
+    #[error("there is no target with that id; skein notify list shows the ids")]
+    NoSuchTarget,
+    #[error("that URL is a target already, with the id {0}")]
+    Duplicate(String),
+    #[error("there are {MAX_TARGETS} targets already; remove one with skein notify remove")]
+    Full,
+    #[error("the test message to {0} failed: {1}; check the URL, or add it untested with --no-test")]
+    Test(String, SendError),
+    #[error("the system gives no random numbers: {0}")]
+    Random(getrandom::Error),
+}
+
+/// The keys of the Secret or the ConfigMap.
+fn data(node: &Node, resource: &Resource) -> BTreeMap<String, String> {
+    let name = ApiRef { kind: resource.kind(), namespace: NAMESPACE.into(), name: NAME.into() };
+    let data = node.projection().get(&name).and_then(|object| object.value["data"].as_object());
+    data.into_iter().flatten().filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+}
+
+/// What is replicated.
+struct Stored {
+    /// By id. `None`: the entry is unreadable.
+    targets: BTreeMap<String, Option<Target>>,
+    records: Records,
+}
+
+impl Stored {
+    fn of(node: &Node) -> Self {
+        let target = |text: &str| String::from_utf8(BASE64.decode(text).ok()?).ok()?.parse::<Target>().ok();
+        let targets = data(node, &SECRETS).into_iter().map(|(id, text)| (id, target(&text))).collect();
+        // A record that somebody spoiled is as good as deleted: at worst a trouble is announced again.
+        let records = data(node, &CONFIG_MAPS).into_iter();
+        let records = records.filter_map(|(key, text)| Some((key, serde_json::from_str(&text).ok()?))).collect();
+        Stored { targets, records }
+    }
+
+    fn records_of(&self, id: &str) -> Records {
+        let prefix = format!("{id}.");
+        self.records
+            .iter()
+            .filter(|(key, _)| key.starts_with(&prefix))
+            .map(|(key, it)| (key.clone(), it.clone()))
+            .collect()
+    }
+
+    fn listed(&self, id: &str, target: Option<&Target>) -> Listed {
+        let Some(target) = target else {
+            let failure = Some(format!("its entry in the Secret {NAME} is unreadable"));
+            return Listed { id: id.to_owned(), host: "an unknown host".to_owned(), format: "-".to_owned(), failure };
+        };
+        let failure = skein_notify::failure(&self.records_of(id)).map(str::to_owned);
+        Listed { id: id.to_owned(), host: target.to_string(), format: target.format.as_str().to_owned(), failure }
+    }
+
+    fn list(&self) -> Vec<Listed> {
+        self.targets.iter().map(|(id, target)| self.listed(id, target.as_ref())).collect()
+    }
+}
+
+/// The targets that keep failing.
+pub(crate) fn failing(node: &Node) -> Vec<FailingTarget> {
+    let failing = |one: Listed| Some(FailingTarget { why: one.failure?, id: one.id, host: one.host });
+    Stored::of(node).list().into_iter().filter_map(failing).collect()
+}
+
+/// Sets keys of the Secret or the ConfigMap, and removes those that are `null`.
+async fn store(api: &Arc<Shell>, resource: &Resource, data: Value) -> Result<(), Error> {
+    Ok(Writer::daemon(api, NAME).set_data(&Address::of(resource, NAMESPACE), NAME, data).await?)
+}
+
+async fn store_records(api: &Arc<Shell>, edits: &Edits) -> Result<(), Error> {
+    if edits.is_empty() {
+        return Ok(());
+    }
+    let texts = edits.iter().map(|(key, record)| (key.clone(), json!(record.as_ref().map(|it| json!(it).to_string()))));
+    let data = Value::Object(texts.collect());
+    store(api, &CONFIG_MAPS, data).await
+}
+
+/// One time in office.
+struct Leader {
+    /// When it began, by both clocks: setting the wall clock must not make a trouble older.
+    began: (u64, Instant),
+    notifiers: BTreeMap<String, Notifier>,
+}
+
+/// Announces troubles whenever this node leads, for good.
+pub(crate) async fn run(inspector: Arc<Inspector>) {
+    let handle = &inspector.handle;
+    let mut leader: Option<Leader> = None;
+    // Records that are not stored yet still count, or a full disk would repeat a message at every look.
+    let mut unsaved = Edits::new();
+    let mut last_error: Option<String> = None;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let queried = handle.query(|node, _| (node.leadership().mine && node.has_state()).then(|| Stored::of(node)));
+        let Ok(stored) = queried.await else { return };
+        let mut looked = Ok(());
+        if let Some(stored) = stored.filter(|stored| !stored.targets.is_empty()) {
+            let new = || Leader { began: (now_ms(), Instant::now()), notifiers: BTreeMap::new() };
+            let (leading, writer) = (leader.get_or_insert_with(new), handle.me.short());
+            looked = Box::pin(leading.look(&inspector, &writer, stored, &mut unsaved)).await;
+        } else {
+            leader = None;
+        }
+        let saved = Box::pin(store_records(&handle.api, &unsaved)).await;
+        if saved.is_ok() {
+            unsaved.clear();
+        }
+        let error = looked.and(saved).err().map(|error| error.to_string());
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            warn!(%error, "notifications may be late or repeated");
+        }
+        last_error = error;
+    }
+}
+
+impl Leader {
+    /// Sends what is due, and adds what must be recorded to `unsaved`.
+    async fn look(
+        &mut self,
+        inspector: &Inspector,
+        writer: &str,
+        mut stored: Stored,
+        unsaved: &mut Edits,
+    ) -> Result<(), Error> {
+        unsaved.retain(|key, record| record.is_some() || stored.records.contains_key(key));
+        stored.records.retain(|key, _| !unsaved.contains_key(key));
+        stored.records.extend(unsaved.iter().filter_map(|(key, record)| Some((key.clone(), record.clone()?))));
+        let status = crate::status::gather(inspector, &inspector.handle.api, &master(ROOT), true).await?;
+        let (began_ms, began) = self.began;
+        let now = move || began_ms + began.elapsed().as_secs() * 1000;
+        self.notifiers.retain(|id, _| stored.targets.contains_key(id));
+        let (mut due, mut sending) = (Vec::new(), Vec::new());
+        for (id, target) in &stored.targets {
+            let Some(target) = target else { continue };
+            let notifier = self.notifiers.entry(id.clone()).or_insert_with(|| Notifier::new(id, writer, now()));
+            let records = stored.records_of(id);
+            if let Some(delivery) = notifier.poll(now(), &status, &records) {
+                sending.push(send(target.clone(), delivery.message.clone()));
+                due.push((id, target, delivery));
+            } else {
+                unsaved.extend(notifier.record_unsent(now(), &status, &records));
+            }
+        }
+        let outcomes = join_all(sending).await;
+        for ((id, target, delivery), outcome) in due.into_iter().zip(outcomes) {
+            if let Err(error) = &outcome {
+                warn!(%id, host = %target, %error, "a notification failed, and is tried again");
+            }
+            if let Some(notifier) = self.notifiers.get_mut(id) {
+                unsaved.extend(notifier.finish(now(), delivery, outcome.as_ref().err(), &stored.records_of(id)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Answers a [`Request`].
+pub(crate) async fn serve(handle: &Handle, request: &[u8]) -> Result<Vec<Listed>, ApiError> {
+    Ok(carry_out(handle, request).await.map_err(|error| AdminError(error.to_string()))?)
+}
+
+async fn carry_out(handle: &Handle, request: &[u8]) -> Result<Vec<Listed>, Error> {
+    let api = &handle.api;
+    let request: Request = serde_json::from_slice(request).map_err(|_| Error::Request)?;
+    let (stored, test_message) = handle.query(|node, _| (Stored::of(node), Message::test(node.name()))).await?;
+    match request {
+        Request::List => Ok(stored.list()),
+        Request::Add { url, format, test } => {
+            let target = Target::new(&url, format)?;
+            check_room(&stored, &target)?;
+            if test {
+                send(target.clone(), test_message).await.map_err(|error| Error::Test(target.to_string(), error))?;
+            }
+            // Random, since the other side of a partition may add one too, and a hash would give a short topic away.
+            let id = format!("{:08x}", getrandom::u32().map_err(Error::Random)?);
+            store(api, &SECRETS, json!({id.as_str(): BASE64.encode(target.secret_text())})).await?;
+            Ok(vec![stored.listed(&id, Some(&target))])
+        }
+        Request::Remove(id) => {
+            let listed = stored.listed(&id, stored.targets.get(&id).ok_or(Error::NoSuchTarget)?.as_ref());
+            store(api, &SECRETS, json!({id.as_str(): null})).await?;
+            let edits: Edits = stored.records_of(&id).into_keys().map(|key| (key, None)).collect();
+            store_records(api, &edits).await?;
+            Ok(vec![listed])
+        }
+        Request::Test(only) => {
+            let mut tests = Vec::new();
+            for (id, target) in &stored.targets {
+                if only.is_none() || only.as_ref() == Some(id) {
+                    tests.push(try_out(stored.listed(id, target.as_ref()), target.clone(), test_message.clone()));
+                }
+            }
+            if tests.is_empty() && only.is_some() {
+                return Err(Error::NoSuchTarget);
+            }
+            Ok(join_all(tests).await)
+        }
+    }
+}
+
+fn check_room(stored: &Stored, new: &Target) -> Result<(), Error> {
+    match stored.targets.iter().find(|(_, old)| old.as_ref().is_some_and(|old| old.secret_url() == new.secret_url())) {
+        Some((id, _)) => Err(Error::Duplicate(id.clone())),
+        None if stored.targets.len() >= MAX_TARGETS => Err(Error::Full),
+        None => Ok(()),
+    }
+}
+
+async fn try_out(listed: Listed, target: Option<Target>, message: Message) -> Listed {
+    let Some(target) = target else { return listed };
+    let failure = send(target, message).await.err().map(|error| error.to_string());
+    Listed { failure, ..listed }
+}

@@ -1,0 +1,60 @@
+//! Reads from the core what `skein peers` and `skein leader` show.
+
+use std::time::Duration;
+
+use skein_core::node::Node;
+use skein_crdt_state::members::{Ended, Member};
+use skein_gossip::{NodeId, Now};
+use skein_handle::members::status_of;
+use skein_wire::{LeaderInfo, PeerInfo};
+
+pub(crate) fn peers(node: &Node, refused: &[NodeId]) -> Vec<PeerInfo> {
+    let leader = node.leadership().leader;
+    let info = |member: &Member| {
+        let status = status_of(node, &member.id).unwrap_or_default();
+        // A node that is no longer a member tells the user how to rejoin.
+        let remedy = match &member.ended {
+            Some(Ended::Removed { .. }) => "; it runs nothing: skein join TOKEN --data-dir ANOTHER",
+            Some(_) => "; it runs nothing: skein join TOKEN --discard",
+            None => "",
+        };
+        let remedy = if member.id == node.me() { remedy } else { "" };
+        let state = match (&member.ended, node.alive().contains(&member.id)) {
+            (Some(Ended::Left(_)), _) => "left",
+            (Some(Ended::Removed { .. }), _) => "removed",
+            (Some(Ended::Unvouched), _) => "unvouched",
+            (None, _) if refused.contains(&member.id) => "refused",
+            (None, true) => "alive",
+            (None, false) if node.sites().roams(&member.id) => "asleep",
+            (None, false) => "down",
+        };
+        PeerInfo {
+            name: member.name.clone(),
+            id: member.id.to_string(),
+            address: status.peer_addresses.first().cloned().unwrap_or_default(),
+            addresses: status.peer_addresses,
+            state: format!("{state}{remedy}"),
+            leader: leader == Some(member.id),
+            version: status.version,
+            role: member.role.as_str().to_owned(),
+            place: super::places::of(node, &member.id),
+        }
+    };
+    let mut peers: Vec<PeerInfo> = node.store().members().iter().map(info).collect();
+    peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    peers
+}
+
+pub(crate) fn leader(node: &Node, now: Now) -> Option<LeaderInfo> {
+    let leadership = node.leadership();
+    let id = leadership.leader?;
+    let name = node.store().members().get(&id).map_or_else(|| id.short(), |member| member.name.clone());
+    let ends = leadership.tenure_ends.map_or(Duration::ZERO, |at| at.since(now.mono));
+    Some(LeaderInfo {
+        name,
+        id: id.to_string(),
+        term: leadership.term,
+        quorate: leadership.quorate,
+        tenure_ends_in_seconds: ends.as_secs_f64(),
+    })
+}

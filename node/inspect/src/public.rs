@@ -1,0 +1,64 @@
+//! Says what [guarded](skein_netplan::public) nodes withhold from the internet.
+
+use std::sync::Arc;
+
+use skein_core::node::Node;
+use skein_netplan::endpoints::NameIn;
+use skein_netplan::ingress::hosts;
+use skein_netplan::public::{ANNOTATION, is_for_internet};
+use skein_netplan::service::ServiceSpec;
+
+use super::checkup;
+
+/// The most nodes that a sentence names.
+const MAX_NAMED: usize = 4;
+
+const PRIVATE: &str = "The internet does not reach it at any node, as its annotation skein.dev/public says.";
+
+/// The guarded nodes that are alive, as part of a sentence.
+fn guarded_nodes(node: &Node) -> Option<String> {
+    let guarded = node.alive().iter().filter(|id| checkup::of_member(node, id).is_some_and(|found| found.is_guarded));
+    let names: Vec<Arc<str>> = guarded.take(MAX_NAMED).map(|id| node.projection().node_name(id)).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// What the author of a Service should know who has not said whether it is for the internet.
+pub(crate) fn service_warning(node: &Node, spec: &ServiceSpec) -> Option<String> {
+    let nodes = (spec.is_on_nodes() && spec.is_public.is_none()).then(|| guarded_nodes(node))??;
+    Some(format!(
+        "it is not offered to the internet at {nodes}; annotate it with {ANNOTATION}=true for that, or false to say so"
+    ))
+}
+
+/// The line of `skein why` on whether the internet reaches a Service.
+pub(crate) fn explain_service(node: &Node, name: &NameIn) -> Option<String> {
+    let spec = node.projection().network()?.endpoints.spec(name).filter(|spec| spec.is_on_nodes())?;
+    if spec.is_public == Some(false) {
+        return Some(PRIVATE.to_owned());
+    }
+    Some(sentence(&guarded_nodes(node)?, "it", spec.is_public == Some(true)))
+}
+
+/// The same for each host of an Ingress.
+pub(crate) fn explain_ingress(node: &Node, name: &NameIn) -> Vec<String> {
+    let ingress = node.served_ingresses().into_iter().find(|(_, served, _)| served == name);
+    let Some((_, _, ingress)) = ingress else { return Vec::new() };
+    let said = ingress["metadata"]["annotations"][ANNOTATION].as_str();
+    if said.is_some_and(|said| !said.trim().eq_ignore_ascii_case("true")) {
+        return vec![PRIVATE.to_owned()];
+    }
+    let Some(nodes) = guarded_nodes(node) else { return Vec::new() };
+    match said {
+        None if hosts(ingress).next().is_some() => {
+            hosts(ingress).map(|host| sentence(&nodes, host, is_for_internet(host))).collect()
+        }
+        said => vec![sentence(&nodes, "it", said.is_some())],
+    }
+}
+
+fn sentence(nodes: &str, what: &str, is_public: bool) -> String {
+    if is_public {
+        return format!("The internet reaches {what} at {nodes}.");
+    }
+    format!("The internet does not reach {what} at {nodes}; the annotation {ANNOTATION}=true would let it.")
+}

@@ -1,0 +1,325 @@
+//! `/skein/v1/status` and `/skein/v1/drill`: gathers what the caller may list. The words are `skein-status`'s.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use serde_json::Value;
+use skein_api::access::visible::Rights;
+use skein_api::admit::stored;
+use skein_api::answer::{Answer, json_answer};
+use skein_api::backend::{ApiRef, Backend, Stopped};
+use skein_api::custom::{catalog, is_missing};
+use skein_api::shell::{Call, Shell, now_ms};
+use skein_crdt_state::Kind;
+use skein_custom::{Catalog, Definition, Served};
+use skein_kube::authorize::{Action, User};
+use skein_kube::query::Query;
+use skein_kube::resource::{
+    self, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, EVENTS, INGRESSES, JOBS, NODES,
+    PERSISTENT_VOLUME_CLAIMS, PODS, REPLICA_SETS, REPLICATION_CONTROLLERS, Resource, SERVICES, STATEFUL_SETS,
+};
+use skein_kube::status::Status;
+use skein_model::consistency::Consistency;
+use skein_model::custom::{DEFINITION_KIND, is_custom};
+use skein_status::drill::{self, Forecast};
+use skein_status::{self as status, About, Facts, Leader, Merge, StrictAccount, Unadmitted};
+
+use crate::facts::{FactSource, Overview};
+
+const LISTED: [&Resource; 11] = [
+    &PODS,
+    &REPLICA_SETS,
+    &REPLICATION_CONTROLLERS,
+    &DEPLOYMENTS,
+    &STATEFUL_SETS,
+    &DAEMON_SETS,
+    &JOBS,
+    &CRON_JOBS,
+    &PERSISTENT_VOLUME_CLAIMS,
+    &SERVICES,
+    &INGRESSES,
+];
+
+/// The object, if it is visible.
+fn see(rights: &mut Rights<'_>, object: &ApiRef) -> Option<About> {
+    let resource = resource::of_kind(&object.kind).filter(|resource| rights.may_list(resource, &object.namespace))?;
+    Some(about(resource, &object.namespace, &object.name))
+}
+
+/// The forecasts without the stops and the pods that are not visible.
+fn see_stops(mut forecasts: Vec<Forecast>, mut may_list: impl FnMut(&'static Resource, &str) -> bool) -> Vec<Forecast> {
+    for forecast in &mut forecasts {
+        if !may_list(&PODS, "") {
+            let moves = forecast.moves_in.iter().filter(|(namespace, _)| may_list(&PODS, namespace));
+            forecast.moves = moves.map(|(_, count)| count).sum();
+            forecast.more = forecast.more_in.iter().filter(|namespace| may_list(&PODS, namespace)).count();
+        }
+        forecast.stops.retain(|stop| {
+            resource::of_kind(&Kind::new(&stop.kind)).is_some_and(|resource| may_list(resource, &stop.namespace))
+        });
+    }
+    forecasts
+}
+
+/// The strict accounts whose pods are visible.
+fn see_accounts(rights: &mut Rights<'_>, overview: &Overview) -> Vec<StrictAccount> {
+    let visible = overview.strict_accounts.iter().filter(|(account, _)| rights.may_list(&PODS, &account.namespace));
+    let shown = |(account, consistency): &(ApiRef, Consistency)| StrictAccount {
+        about: about(&resource::SERVICE_ACCOUNTS, &account.namespace, &account.name),
+        has_strict_reads: *consistency == Consistency::Strict,
+    };
+    visible.map(shown).collect()
+}
+
+/// It needs no definition: a custom kind is stored as `PLURAL.GROUP`.
+fn may_list_custom(rights: &Rights<'_>, kind: &Kind, namespace: &str) -> bool {
+    let Some((resource, group)) = kind.as_str().split_once('.') else { return false };
+    let action = Action::Resource { verb: "list", group, resource, subresource: "", namespace, name: "" };
+    rights.policy.allows(rights.user, &action).is_some()
+}
+
+/// The custom object or definition, if it is served and visible.
+fn see_custom(rights: &Rights<'_>, catalog: &Catalog, object: &ApiRef) -> Option<About> {
+    let definition = definition_of(catalog, &object.kind)?;
+    may_list_custom(rights, &object.kind, &object.namespace)
+        .then(|| about_custom(&definition, &object.namespace, &object.name))
+}
+
+fn see_unadmitted(rights: &mut Rights<'_>, all: Vec<stored::Unadmitted>) -> Vec<Unadmitted> {
+    let shown = |stored::Unadmitted { object, refusal, is_merged }| {
+        Some(Unadmitted { about: see(rights, &object)?, refusal, is_merged })
+    };
+    all.into_iter().filter_map(shown).collect()
+}
+
+/// The definition that serves a stored kind.
+fn definition_of(catalog: &Catalog, kind: &Kind) -> Option<Arc<Definition>> {
+    if kind.as_str() == DEFINITION_KIND {
+        return Some(Served::definitions().definition().clone());
+    }
+    catalog.established(kind.as_str()).cloned()
+}
+
+/// Its kind has the group, so that nobody takes a custom `Service` for the built-in one.
+fn about_custom(definition: &Definition, namespace: &str, name: &str) -> About {
+    let Definition { group, names, versions, .. } = definition;
+    let version = versions.iter().find(|version| version.served).unwrap_or(&versions[0]);
+    let path = path_of(&format!("/apis/{group}/{}", version.name), &names.plural, namespace, name);
+    About { kind: format!("{}.{group}", names.kind), namespace: namespace.to_owned(), name: name.to_owned(), path }
+}
+
+fn path_of(base: &str, plural: &str, namespace: &str, name: &str) -> String {
+    let place = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    format!("{base}{place}/{plural}/{}", skein_values::url::encode(name))
+}
+
+fn about(resource: &Resource, namespace: &str, name: &str) -> About {
+    let root = if resource.group.is_empty() { "/api" } else { "/apis" };
+    let path = path_of(&format!("{root}/{}", resource.api_version()), resource.plural, namespace, name);
+    About { kind: resource.kind_name.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), path }
+}
+
+/// Answers whoever may list pods in some namespace. That shows machines' names and addresses anyway, so all machines are shown.
+pub(crate) async fn serve(source: &dyn FactSource, api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let is_whole = Query::parse(call.uri.query())?.get("only") != Some("machines");
+    Ok(json_answer(StatusCode::OK, &gather(source, api, &call.caller.user, is_whole).await?))
+}
+
+/// The status as a user sees it. Unless it `is_whole`, it is only of machines.
+pub(crate) async fn gather(
+    source: &dyn FactSource,
+    api: &Arc<Shell>,
+    user: &User,
+    is_whole: bool,
+) -> Result<status::Status, Status> {
+    let backend = &*api.backend;
+    let known = api.known.now(backend).await?;
+    let mut rights = Rights::of(&known.policy, user);
+    let mut overview = source.overview().await?;
+    for checkup in overview.checkups.values_mut() {
+        checkup.keep_visible(|namespace| rights.may_list(&PODS, namespace));
+    }
+    let mut facts = Facts {
+        now_ms: now_ms(),
+        machine: std::mem::take(&mut overview.name),
+        user: user.name.clone(),
+        leader: source.leader().await?.map(|leader| Leader { name: leader.name, quorate: leader.quorate }),
+        addresses: std::mem::take(&mut overview.api_addresses),
+        checkups: std::mem::take(&mut overview.checkups),
+        sites: std::mem::take(&mut overview.sites),
+        nodes: backend.list(NODES.kind(), None).await?.iter().map(|node| node.value.load()).collect(),
+        ..Facts::default()
+    };
+    if is_whole {
+        add_objects(backend, &mut rights, &overview, &mut facts).await?;
+        facts.lacks_majority = overview.lacks_majority;
+        facts.strict_accounts = see_accounts(&mut rights, &overview);
+        add_refused_writes(backend, &mut rights, &mut facts).await?;
+        facts.unadmitted = see_unadmitted(&mut rights, stored::unadmitted(api).await?);
+        let definitions = catalog::now(api).await?;
+        for kind in &overview.custom_kinds {
+            add_unserved(backend, &rights, &definitions.catalog, kind, &mut facts).await?;
+        }
+        for (object, field, mut values) in overview.conflicts {
+            let seen = if is_custom(&object.kind) {
+                // Custom kinds take no strategic merge patch.
+                for value in &mut values {
+                    value.patch = None;
+                }
+                see_custom(&rights, &definitions.catalog, &object)
+            } else {
+                see(&mut rights, &object)
+            };
+            facts.merges.extend(seen.map(|about| Merge {
+                id: format!("merge {} {field}", about.path),
+                about,
+                field,
+                values,
+            }));
+        }
+        for (ingress, reason, problem) in overview.ingress_problems {
+            facts.ingress_problems.extend(see(&mut rights, &ingress).map(|about| (about, reason, problem)));
+        }
+        // A failure may name the repository, as its event there does.
+        facts.backups = overview.backups.filter(|_| rights.may_list(&EVENTS, "kube-system"));
+        if rights.may_list(&EVENTS, "kube-system") {
+            facts.failing_targets = overview.failing_targets;
+        }
+    }
+    let mut status = status::Status::of(facts);
+    for trouble in &mut status.troubles {
+        trouble.detail = rights.see_text(&trouble.detail);
+    }
+    if is_whole && status.is_at_rest() {
+        // The status is right without it, and `skein drill` says why it fails.
+        let forecasts = source.forecasts(true).await.inspect_err(|error| tracing::debug!(%error, "no forecast"));
+        status.would_stop = forecasts
+            .ok()
+            .and_then(|all| drill::first_stop(&see_stops(all, |kind, within| rights.may_list(kind, within))));
+    }
+    Ok(status)
+}
+
+/// `/skein/v1/drill`: what would stop without each machine and each site, of all that the caller may list.
+pub(crate) async fn forecasts(source: &dyn FactSource, api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let known = api.known.now(&*api.backend).await?;
+    let mut rights = Rights::of(&known.policy, &call.caller.user);
+    let items = see_stops(source.forecasts(false).await?, |kind, within| rights.may_list(kind, within));
+    let strict = see_accounts(&mut rights, &source.overview().await?);
+    let strict: Vec<String> = strict.iter().map(|it| format!("{}/{}", it.about.namespace, it.about.name)).collect();
+    Ok(json_answer(StatusCode::OK, &serde_json::json!({ "items": items, "strictAccounts": strict })))
+}
+
+/// The namespace and name in an object's metadata, or in a reference to it.
+fn name_in(fields: &Value) -> [&str; 2] {
+    ["namespace", "name"].map(|field| fields[field].as_str().unwrap_or_default())
+}
+
+async fn add_objects(
+    backend: &dyn Backend,
+    rights: &mut Rights<'_>,
+    overview: &Overview,
+    facts: &mut Facts,
+) -> Result<(), Stopped> {
+    for resource in LISTED {
+        for object in backend.list(resource.kind(), None).await? {
+            let [namespace, name] = name_in(&object.value["metadata"]);
+            let is_judged = match resource.kind_name {
+                "Ingress" => overview.served_ingresses.contains(&(Arc::<str>::from(namespace), Arc::<str>::from(name))),
+                // To whoever does not see what it selects, it would seem to select nothing.
+                "Service" => rights.may_list(&PODS, namespace) && rights.may_list(&DEPLOYMENTS, namespace),
+                _ => true,
+            };
+            if is_judged && rights.may_list(resource, namespace) {
+                facts.objects.push((about(resource, namespace, name), object.value.load()));
+            }
+        }
+    }
+    for slice in backend.list(ENDPOINT_SLICES.kind(), None).await? {
+        let (metadata, has_endpoints) = (&slice.value["metadata"], slice.value["endpoints"][0].is_object());
+        if let Some(service) = metadata["labels"]["kubernetes.io/service-name"].as_str().filter(|_| has_endpoints) {
+            facts.with_endpoints.insert((name_in(metadata)[0].to_owned(), service.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// Counts the objects of a custom kind that are dormant, and those whose content is missing.
+async fn add_unserved(
+    backend: &dyn Backend,
+    rights: &Rights<'_>,
+    catalog: &Catalog,
+    kind: &Kind,
+    facts: &mut Facts,
+) -> Result<(), Stopped> {
+    let definition = definition_of(catalog, kind);
+    if definition.is_none() {
+        let its = ApiRef { kind: Kind::new(DEFINITION_KIND), namespace: "".into(), name: kind.as_str().into() };
+        // That is reported of the definition.
+        if backend.get(its).await?.is_some_and(|stored| is_missing(&stored.value)) {
+            return Ok(());
+        }
+    }
+    let objects = backend.list(kind.clone(), None).await?;
+    let mut visible: BTreeMap<&str, bool> = BTreeMap::new();
+    let (mut dormant, mut missing) = (0, None::<(About, usize)>);
+    for object in &objects {
+        let [namespace, name] = name_in(&object.value["metadata"]);
+        if !*visible.entry(namespace).or_insert_with(|| may_list_custom(rights, kind, namespace)) {
+            continue;
+        }
+        match definition.as_deref().filter(|definition| definition.namespaced != namespace.is_empty()) {
+            None => dormant += 1,
+            Some(definition) if is_missing(&object.value) => {
+                missing.get_or_insert_with(|| (about_custom(definition, namespace, name), 0)).1 += 1;
+            }
+            Some(_) => {}
+        }
+    }
+    facts.dormant.extend((dormant > 0).then(|| (kind.to_string(), dormant)));
+    facts.missing.extend(missing);
+    Ok(())
+}
+
+async fn add_refused_writes(backend: &dyn Backend, rights: &mut Rights<'_>, facts: &mut Facts) -> Result<(), Stopped> {
+    for event in backend.list(EVENTS.kind(), None).await? {
+        let value: &Value = &event.value;
+        let [own_namespace, own_name] = name_in(&value["metadata"]);
+        // One that a client wrote has a key, and is not skein's word.
+        let is_one = event.key.is_none() && value["reason"] == "WriteRefused" && value["type"] == "Warning";
+        if is_one && rights.may_list(&EVENTS, own_namespace) {
+            let [namespace, name] = name_in(&value["involvedObject"]);
+            let about = match value["involvedObject"]["kind"].as_str().and_then(resource::called) {
+                Some(resource) => about(resource, if resource.namespaced { namespace } else { "" }, name),
+                None => about(&EVENTS, own_namespace, own_name),
+            };
+            facts.refused_writes.push((about, event.value.load()));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_status::drill::Scope;
+
+    use super::*;
+
+    #[test]
+    fn a_forecast_counts_only_the_pods_that_its_reader_may_list() {
+        let forecast = Forecast {
+            lost: "h1".into(),
+            scope: Scope::Machine,
+            machines: Vec::new(),
+            majority_remains: true,
+            moves: 7,
+            stops: Vec::new(),
+            more: 1,
+            moves_in: [("class".into(), 2), ("exam".into(), 5)].into(),
+            more_in: vec!["exam".into()],
+        };
+        let seen = see_stops(vec![forecast], |_, namespace| namespace == "class");
+        assert_eq!([seen[0].moves, seen[0].more], [2, 0]);
+    }
+}

@@ -1,0 +1,234 @@
+//! The joiner's side: finds the inviting member by mDNS or at given addresses, proves the code and receives a token. It
+//! only dials and never listens.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use skein_crdt_state::ClusterId;
+use skein_gossip::{Keypair, NodeId};
+use skein_net::{Net, NetConfig, NetEvent, NetHandle};
+use tokio::sync::mpsc;
+use tracing::{debug, info};
+
+use super::code::Code;
+use super::exchange::{Joiner, Parties};
+use super::wire::{Began, JoinRequest, Refusal, read};
+use crate::admission::JoinError;
+use crate::token::JoinToken;
+
+/// The timeout for finding a member with this invitation.
+pub const FIND_LIMIT: Duration = Duration::from_secs(20);
+/// How long to search for another member after one rejected the code.
+const ANOTHER_LIMIT: Duration = Duration::from_secs(2);
+/// The retry interval for explicit addresses.
+const MEET_AGAIN: Duration = Duration::from_secs(2);
+/// The maximum number of peers queried for the invitation. Any host on the network can claim to be a peer.
+const MAX_CONTACTED: usize = 64;
+/// The most addresses at which one of them is asked.
+const MAX_ADDRESSES: usize = 8;
+/// The maximum number of members to run the exchange with. Each impostor gets one guess at the code.
+const MAX_SHOWN: usize = 3;
+
+/// A member that claims to have the invitation.
+type Found = Option<(NodeId, Vec<SocketAddr>, ClusterId)>;
+
+/// Finds the inviting member and exchanges the code for a token. Tries `addresses` as well as peers found by mDNS.
+///
+/// # Errors
+/// When no member is found, or the code is wrong or no longer valid.
+pub fn redeem<'a>(
+    code: &'a Code,
+    keys: &'a Keypair,
+    addresses: &'a [SocketAddr],
+) -> BoxFuture<'a, Result<JoinToken, JoinError>> {
+    Box::pin(async move {
+        let config = NetConfig { mdns: true, reports_non_members: true, ..NetConfig::new(keys.clone(), Vec::new()) };
+        let started = Net::start(config, |_| false).await;
+        let (net, events) = started.map_err(|error| JoinError::NotFound(error.to_string()))?;
+        let search = Search::new(net.clone(), code.number(), addresses.to_vec());
+        let redeemed = search.run(events, code, keys.node_id()).await;
+        net.shutdown().await;
+        redeemed
+    })
+}
+
+/// Asks for a kubeconfig of a user with a token for clients.
+///
+/// # Errors
+/// When no member of the token's answers, or it is refused.
+pub fn become_client<'a>(
+    token: &'a JoinToken,
+    keys: &'a Keypair,
+    user: &'a str,
+) -> BoxFuture<'a, Result<String, JoinError>> {
+    Box::pin(async move {
+        let started = Net::start(NetConfig::new(keys.clone(), Vec::new()), |_| false).await;
+        let (net, mut events) = started.map_err(|error| JoinError::NotFound(error.to_string()))?;
+        // The network's events are irrelevant here, but must be drained.
+        let reading = tokio::spawn(async move { while events.recv().await.is_some() {} });
+        let answer = crate::admission::become_client(&net, token, user).await;
+        net.shutdown().await;
+        reading.abort();
+        answer
+    })
+}
+
+struct Search {
+    net: NetHandle,
+    number: u8,
+    /// Discovered peers, with the addresses already tried.
+    contacted: BTreeMap<NodeId, Vec<SocketAddr>>,
+    given: Vec<SocketAddr>,
+    pending: FuturesUnordered<BoxFuture<'static, Found>>,
+}
+
+impl Search {
+    fn new(net: NetHandle, number: u8, given: Vec<SocketAddr>) -> Self {
+        let search = Search { net, number, contacted: BTreeMap::new(), given, pending: FuturesUnordered::new() };
+        for address in &search.given {
+            search.pending.push(Box::pin(probe_address(search.net.clone(), *address, number)));
+        }
+        search
+    }
+
+    async fn run(
+        mut self,
+        mut events: mpsc::Receiver<NetEvent>,
+        code: &Code,
+        me: NodeId,
+    ) -> Result<JoinToken, JoinError> {
+        let mut refused = None;
+        let mut shown = Vec::new();
+        let limit = tokio::time::sleep(FIND_LIMIT);
+        tokio::pin!(limit);
+        loop {
+            let found = tokio::select! {
+                event = events.recv() => {
+                    match event {
+                        Some(NetEvent::Stranger { peer, addr }) => self.found(peer, addr),
+                        Some(_) => {}
+                        None => return Err(self.nobody()),
+                    }
+                    continue;
+                }
+                Some(found) = self.pending.next(), if !self.pending.is_empty() => found,
+                () = &mut limit => return Err(refused.unwrap_or_else(|| self.nobody())),
+            };
+            let Some((member, addresses, cluster)) = found else { continue };
+            if shown.contains(&member) || shown.len() >= MAX_SHOWN {
+                continue;
+            }
+            shown.push(member);
+            let ends = Parties { joiner: me, member, cluster };
+            // Events must be read while it goes on.
+            let exchange = show(&self.net, code, &ends, addresses);
+            tokio::pin!(exchange);
+            let outcome = loop {
+                tokio::select! {
+                    outcome = &mut exchange => break outcome,
+                    event = events.recv() => if event.is_none() { return Err(self.nobody()) },
+                }
+            };
+            match outcome {
+                Ok(token) => return Ok(token),
+                // Another member may have an invitation of the same number: it is not waited for as long.
+                Err(error) => {
+                    refused = Some(error);
+                    limit.as_mut().reset(tokio::time::Instant::now() + ANOTHER_LIMIT);
+                }
+            }
+        }
+    }
+
+    /// Handles a peer announced by mDNS.
+    fn found(&mut self, peer: NodeId, address: SocketAddr) {
+        if self.contacted.len() >= MAX_CONTACTED && !self.contacted.contains_key(&peer) {
+            return;
+        }
+        let known = self.contacted.entry(peer).or_default();
+        if known.len() >= MAX_ADDRESSES || known.contains(&address) {
+            return;
+        }
+        known.push(address);
+        debug!(%peer, %address, "found a peer");
+        self.pending.push(Box::pin(probe_peer(self.net.clone(), peer, known.clone(), self.number)));
+    }
+
+    fn nobody(&self) -> JoinError {
+        let number = self.number;
+        let where_ = match (self.contacted.len(), &self.given[..]) {
+            (0, []) => "no peer was found on this network: multicast DNS may not pass it".to_owned(),
+            (0, given) => {
+                let given: Vec<String> = given.iter().map(ToString::to_string).collect();
+                format!("no peer at {} has an open invitation of number {number:02}", given.join(", "))
+            }
+            (count, _) => {
+                format!("none of {count} peer(s) on this network has an open invitation of number {number:02}")
+            }
+        };
+        JoinError::NotFound(format!(
+            "{where_}; check the code, or give the inviting member's address with --peer IP:PORT"
+        ))
+    }
+}
+
+/// Polls an address until the search ends.
+async fn probe_address(net: NetHandle, address: SocketAddr, number: u8) -> Found {
+    loop {
+        match net.meet(address).await {
+            Ok(peer) => return probe_peer(net, peer, vec![address], number).await,
+            Err(error) => debug!(%address, %error, "nobody there"),
+        }
+        tokio::time::sleep(MEET_AGAIN).await;
+    }
+}
+
+async fn probe_peer(net: NetHandle, peer: NodeId, addresses: Vec<SocketAddr>, number: u8) -> Found {
+    let request = Bytes::from(JoinRequest::Find { number }.encode());
+    let answer = net.admission(peer, addresses.clone(), request).await;
+    let answer = answer.inspect_err(|error| debug!(%peer, %error, "a peer does not answer")).ok()?;
+    let cluster = read::<Option<ClusterId>>(&answer)??;
+    Some((peer, addresses, cluster))
+}
+
+/// Runs the exchange with a member and returns its token.
+async fn show(
+    net: &NetHandle,
+    code: &Code,
+    ends: &Parties,
+    addresses: Vec<SocketAddr>,
+) -> Result<JoinToken, JoinError> {
+    let (joiner, hello) = Joiner::new(code, ends);
+    let begin = JoinRequest::Begin { number: code.number(), hello };
+    let began: Began = call(net, ends.member, &addresses, &begin).await?;
+    let other = |_| JoinError::Code("the member that answers does not have this code; check it".to_owned());
+    let keys = joiner.finish(&began.session, &began.hello).map_err(other)?;
+    let prove = JoinRequest::Prove { session: began.session, proof: keys.proof() };
+    let sealed: Vec<u8> = call(net, ends.member, &addresses, &prove).await?;
+    let given = keys.take(&sealed).map_err(other)?;
+    let token: JoinToken = read(&given).ok_or(JoinError::Unreadable)?;
+    if token.cluster != ends.cluster {
+        return Err(JoinError::Unreadable);
+    }
+    info!(member = %ends.member, "the inviting member knows the code");
+    Ok(token)
+}
+
+async fn call<T: serde::de::DeserializeOwned>(
+    net: &NetHandle,
+    member: NodeId,
+    addresses: &[SocketAddr],
+    request: &JoinRequest,
+) -> Result<T, JoinError> {
+    let answer = net.admission(member, addresses.to_vec(), request.encode().into()).await;
+    let answer = answer.map_err(|error| JoinError::Unreachable { contacted: 1, why: error.to_string() })?;
+    let answer: Result<T, Refusal> = read(&answer).ok_or(JoinError::Unreadable)?;
+    answer.map_err(|refusal| JoinError::Code(refusal.to_string()))
+}
+
+#[cfg(test)]
+mod tests;

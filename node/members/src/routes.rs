@@ -1,0 +1,237 @@
+//! The routes of tokens, invitations, keys and users. Nearly all give out secrets or change who is a member, and so are for the socket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use futures::FutureExt as _;
+use serde::Deserialize;
+use serde_json::json;
+use skein_api::answer::{Answer, json_answer, text_answer};
+use skein_api::backend::AdminError;
+use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::table::{Access, Route};
+use skein_kube::query::Query;
+use skein_kube::resource::CLUSTER_ROLES;
+use skein_kube::status::Status;
+use skein_model::request::TokenRole;
+use skein_users::invited::Invited;
+
+use super::users;
+use crate::requests::{Membership, TokenOptions};
+
+type Node = Arc<dyn Membership>;
+
+/// The default and maximum number of uses of a join token.
+const DEFAULT_USES: u32 = 1;
+const MAX_USES: u32 = 10_000;
+/// A join token's default and maximum lifetime, in seconds.
+const DEFAULT_TTL_SECONDS: u64 = 3600;
+const MAX_TTL_SECONDS: u64 = 365 * 24 * 3600;
+/// The default and maximum grace period for credentials issued before a rotation, in seconds.
+const DEFAULT_GRACE_SECONDS: u64 = 24 * 3600;
+const MAX_GRACE_SECONDS: u64 = 365 * 24 * 3600;
+
+/// The maximum number of uses of one invitation code.
+const MAX_INVITED: u32 = 64;
+/// An invitation's maximum lifetime, in seconds. The invitee is expected to be present.
+const MAX_INVITATION_SECONDS: u64 = 24 * 3600;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct TokenRequest {
+    uses: u32,
+    ttl_seconds: u64,
+    role: TokenRole,
+    grant: Option<String>,
+    call: Option<std::net::SocketAddr>,
+    user: Option<Invited>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RevokeTokenRequest {
+    id: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RemoveRequest {
+    peer: String,
+    /// How long earlier credentials stay valid.
+    #[serde(default)]
+    grace_seconds: u64,
+    /// Whether the keys stay as they are, which the removed node knows.
+    #[serde(default)]
+    keep_keys: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RotateRequest {
+    #[serde(default = "default_grace")]
+    grace_seconds: u64,
+}
+
+fn default_grace() -> u64 {
+    DEFAULT_GRACE_SECONDS
+}
+
+impl Default for TokenRequest {
+    fn default() -> Self {
+        TokenRequest {
+            uses: DEFAULT_USES,
+            ttl_seconds: DEFAULT_TTL_SECONDS,
+            role: TokenRole::default(),
+            grant: None,
+            call: None,
+            user: None,
+        }
+    }
+}
+
+#[must_use]
+pub fn all() -> Vec<Route<Node>> {
+    vec![
+        Route::get("/skein/v1/tokens", Access::Socket, |node, _, _| list_tokens(node).boxed()),
+        Route::post("/skein/v1/tokens", Access::Socket, |node, api, call| create_token(node, api, call).boxed()),
+        Route::post("/skein/v1/revoke-token", Access::Socket, |node, _, call| revoke_token(node, call).boxed()),
+        Route::get("/skein/v1/invitations", Access::Socket, |node, _, call| invitation(node, call).boxed()),
+        Route::post("/skein/v1/invitations", Access::Socket, |node, api, call| invite(node, api, call).boxed()),
+        Route::post("/skein/v1/remove", Access::Socket, |node, _, call| remove(node, call).boxed()),
+        Route::post("/skein/v1/rotate", Access::Socket, |node, _, call| rotate(node, call).boxed()),
+        Route::get("/skein/v1/users", Access::User, |_, api, call| users::list(api, call).boxed()),
+        Route::post("/skein/v1/users", Access::Socket, |_, api, call| users::create(api, call).boxed()),
+        Route::post("/skein/v1/revoke", Access::Socket, |_, api, call| users::revoke(api, call).boxed()),
+        // Leaving has a refusal of its own for a lost state, and the administrator's kubeconfig comes from a file.
+        Route::post("/skein/v1/leave", Access::Socket, |node, _, _| leave(node).boxed()).without_state(),
+        Route::get("/skein/v1/kubeconfig", Access::Socket, |_, api, _| kubeconfig(api).boxed()).without_state(),
+    ]
+}
+
+async fn list_tokens(node: &Node) -> Result<Answer, Status> {
+    Ok(json_answer(StatusCode::OK, &json!({"tokens": node.tokens().await?})))
+}
+
+async fn create_token(node: &Node, api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let options = token_options(api, call, MAX_USES, MAX_TTL_SECONDS).await?;
+    Ok(json_answer(StatusCode::CREATED, &json!({"token": node.create_token(options).await?})))
+}
+
+async fn invite(node: &Node, api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let options = token_options(api, call, MAX_INVITED, MAX_INVITATION_SECONDS).await?;
+    Ok(json_answer(StatusCode::CREATED, &json!({"code": node.invite(options).await?})))
+}
+
+async fn leave(node: &Node) -> Result<Answer, Status> {
+    let left_running = node.leave().await?;
+    Ok(json_answer(StatusCode::OK, &left_running.map_or_else(|| json!({}), |warning| json!({"warning": warning}))))
+}
+
+async fn kubeconfig(api: &Shell) -> Result<Answer, Status> {
+    let authorities = api.identity.authorities(now_ms());
+    Ok(text_answer(StatusCode::OK, api.identity.secrets().kubeconfig(&api.cluster, &(api.server_url)(), &authorities)))
+}
+
+/// Parses the options of a token or invitation and checks them against these limits.
+async fn token_options(api: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: u64) -> Result<TokenOptions, Status> {
+    let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
+    let request: TokenRequest = serde_json::from_slice(body).map_err(|error| {
+        let form = r#"{"uses": N, "ttl_seconds": N, "role": "member", "observer" or "client"}"#;
+        Status::bad_request(format!("a token needs {form}: {error}"))
+    })?;
+    if !(1..=max_uses).contains(&request.uses) {
+        return Err(Status::bad_request(format!("uses: {} is not between 1 and {max_uses}", request.uses)));
+    }
+    if !(1..=max_seconds).contains(&request.ttl_seconds) {
+        let longer =
+            if max_seconds < MAX_TTL_SECONDS { "; for longer make a token: skein token create --ttl 2d" } else { "" };
+        let message = format!("ttl: {} s is not between 1 s and {max_seconds} s{longer}", request.ttl_seconds);
+        return Err(Status::bad_request(message));
+    }
+    if let Some(grant) = &request.grant {
+        if request.role != TokenRole::Client {
+            let message = format!("grant: only clients are given a role, not {}s", request.role.as_str());
+            return Err(Status::bad_request(message));
+        }
+        let known = api.known.now(&*api.backend).await?;
+        let role = json!({"kind": "ClusterRole", "name": grant});
+        known.policy.referred(&role, "").ok_or_else(|| Status::not_found(&CLUSTER_ROLES, grant))?;
+    }
+    if request.call.is_some() && request.role == TokenRole::Client {
+        return Err(Status::bad_request("call: a client listens nowhere, and so cannot be called".to_owned()));
+    }
+    let TokenRequest { uses, ttl_seconds, role, mut grant, call, user } = request;
+    if let Some(invited) = user {
+        if role != TokenRole::Client || grant.is_some() {
+            return Err(Status::bad_request("user: only for the role client, and without a grant"));
+        }
+        users::check_new_user(&invited.name)?;
+        users::check_lifetime(invited.ttl_seconds)?;
+        let made_s = api.known.now(&*api.backend).await?.revoked.issue_time_s(&invited.name, now_ms() / 1000);
+        grant = Some(Invited { made_s, ..invited }.to_string());
+    }
+    Ok(TokenOptions { uses, ttl: Duration::from_secs(ttl_seconds), role, grant, call })
+}
+
+async fn revoke_token(node: &Node, call: &Call) -> Result<Answer, Status> {
+    let request: RevokeTokenRequest = serde_json::from_slice(&call.body)
+        .map_err(|_| Status::bad_request("a revocation needs {\"id\": ID}, as skein token list shows it"))?;
+    let id = node.revoke_token(request.id).await?;
+    Ok(json_answer(StatusCode::OK, &json!({"id": id})))
+}
+
+async fn invitation(node: &Node, call: &Call) -> Result<Answer, Status> {
+    let query = Query::parse(call.uri.query())?;
+    let number = query.get("number").and_then(|number| number.parse().ok());
+    let number = number.ok_or_else(|| Status::bad_request("number: an invitation's number is needed (?number=42)"))?;
+    Ok(json_answer(StatusCode::OK, &json!({"invitation": node.invitation(number).await?})))
+}
+
+async fn remove(node: &Node, call: &Call) -> Result<Answer, Status> {
+    let request: RemoveRequest = serde_json::from_slice(&call.body)
+        .map_err(|error| Status::bad_request(format!("a removal needs {{\"peer\": NAME or ID}}: {error}")))?;
+    let grace = grace(request.grace_seconds)?;
+    let node = node.clone();
+    // Spawned, so that a client disconnect cannot cancel it: until the rotation, the removed node knows the current
+    // keys.
+    let both = tokio::spawn(async move { remove_and_rotate(&node, request, grace).await });
+    both.await.unwrap_or_else(|error| Err(Status::new(500, "InternalError", error.to_string())))
+}
+
+/// Removes a node and rotates the keys. If an interrupted request already removed it, rotates unless that was done
+/// since.
+async fn remove_and_rotate(node: &Node, request: RemoveRequest, grace: Duration) -> Result<Answer, Status> {
+    let mut removed = node.remove(request.peer).await?;
+    if removed.again && (request.keep_keys || !removed.knows_keys) {
+        let since = if removed.knows_keys { "" } else { ", and the keys were changed since" };
+        return Err(AdminError(format!("{} was removed already{since}", removed.name)).into());
+    }
+    let rotated = if request.keep_keys { None } else { Some(node.rotate(grace).await) };
+    let rotated = rotated.transpose().unwrap_or_else(|error| {
+        // The removal succeeded, so the caller must learn that the node still knows the keys.
+        removed
+            .warnings
+            .push(format!("the removed node still knows the cluster's keys: {error}; run skein rotate --grace 0s"));
+        None
+    });
+    let mut answer = serde_json::to_value(&removed).unwrap_or_default();
+    answer["rotated"] = json!(rotated);
+    Ok(json_answer(StatusCode::OK, &answer))
+}
+
+async fn rotate(node: &Node, call: &Call) -> Result<Answer, Status> {
+    let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
+    let request: RotateRequest = serde_json::from_slice(body)
+        .map_err(|error| Status::bad_request(format!("a rotation needs {{\"grace_seconds\": N}}: {error}")))?;
+    let rotated = node.rotate(grace(request.grace_seconds)?).await?;
+    Ok(json_answer(StatusCode::CREATED, &rotated))
+}
+
+fn grace(seconds: u64) -> Result<Duration, Status> {
+    if seconds > MAX_GRACE_SECONDS {
+        let message = format!("grace: {seconds} s is not between 0 s and {MAX_GRACE_SECONDS} s (a year)");
+        return Err(Status::bad_request(message));
+    }
+    Ok(Duration::from_secs(seconds))
+}

@@ -1,0 +1,289 @@
+//! User management: issuing a kubeconfig with a role, listing who has access, and revoking. The rules are in `skein-users`.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use skein_api::access::authenticate::{ADMIN, ROOT};
+use skein_api::answer::{Answer, json_answer, text_answer};
+use skein_api::backend::ApiRef;
+use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::writer::{Address, SYSTEM_USER, Writer};
+use skein_api::{access, write};
+use skein_crdt_state::keyring::EpochId;
+use skein_kube::authorize::account_of;
+use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, NAMESPACES, ROLE_BINDINGS};
+use skein_kube::status::Status;
+use skein_kube::time::rfc3339;
+use skein_model::release::Feature;
+use skein_pki::token::{Claims, MAX_TTL_S};
+use skein_pki::{Credential, client, kubeconfig};
+use skein_users::binding_name;
+use skein_users::credentials::{Kind, RECORDS_NAME, Record, Records};
+use skein_users::invited::Invited;
+use skein_users::list::{Facts, List};
+use skein_users::revocations::PHONE_PREFIX;
+use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
+
+/// The default lifetime of credentials, in seconds: thirty days.
+const DEFAULT_TTL_S: u64 = 30 * 24 * 3600;
+/// The longest name of a user or a group, in characters, and the most groups.
+const MAX_NAME_CHARS: usize = 128;
+const MAX_GROUPS: usize = 32;
+/// The prefix of reserved names.
+const RESERVED: &str = "system:";
+const RBAC: &str = "rbac.authorization.k8s.io";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct UserRequest {
+    user: String,
+    groups: Vec<String>,
+    /// Empty: none is bound.
+    role: String,
+    /// Empty: the whole cluster.
+    namespace: String,
+    ttl_seconds: u64,
+    certificate: bool,
+}
+
+impl UserRequest {
+    /// A user with a role in the whole cluster.
+    pub(crate) fn with_role(user: &str, role: &str) -> Self {
+        UserRequest { user: user.to_owned(), role: role.to_owned(), ..UserRequest::default() }
+    }
+
+    /// A user who has a namespace already.
+    pub(crate) fn of(Invited { name, ttl_seconds, .. }: Invited) -> Self {
+        UserRequest { user: name.clone(), namespace: name, ttl_seconds, ..UserRequest::default() }
+    }
+}
+
+impl Default for UserRequest {
+    fn default() -> Self {
+        let text = String::new;
+        UserRequest {
+            user: text(),
+            groups: Vec::new(),
+            role: text(),
+            namespace: text(),
+            ttl_seconds: DEFAULT_TTL_S,
+            certificate: false,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RevokeRequest {
+    user: String,
+}
+
+/// Answers a request for a user's kubeconfig: binds the role, if one is named, and issues a credential.
+///
+/// # Errors
+/// When a name cannot be, there is no such role, or the binding could not be written.
+pub(crate) async fn create(api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let request: UserRequest = serde_json::from_slice(&call.body)
+        .map_err(|error| Status::bad_request(format!("a user needs {{\"user\": NAME}}: {error}")))?;
+    check_new_user(&request.user)?;
+    for group in &request.groups {
+        check_name("group", group)?;
+    }
+    if request.groups.len() > MAX_GROUPS {
+        return Err(Status::bad_request(format!("more than {MAX_GROUPS} groups")));
+    }
+    if request.certificate && request.groups.len() > 1 {
+        return Err(Status::bad_request("a certificate is made for one group at most; a token holds more"));
+    }
+    check_lifetime(request.ttl_seconds)?;
+    if !request.role.is_empty() {
+        bind(api, &Writer::for_caller(api, call).in_command_of(call), &request).await?;
+    }
+    Ok(text_answer(StatusCode::CREATED, issue(api, &request).await?))
+}
+
+/// Handles a request to revoke all of a user's credentials.
+///
+/// # Errors
+/// When that could not be written.
+pub(crate) async fn revoke(api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let request: RevokeRequest = serde_json::from_slice(&call.body)
+        .map_err(|error| Status::bad_request(format!("a revocation needs {{\"user\": NAME}}: {error}")))?;
+    check_name("user", &request.user)?;
+    // A revocation belongs to its command's operation, so that an undo of that names it as final.
+    let writer = Writer::for_caller(api, call).in_command_of(call);
+    let at = rfc3339(note_revocation(api, &writer, &request.user).await?);
+    Ok(json_answer(StatusCode::OK, &json!({"user": request.user, "revoked": at})))
+}
+
+/// Revokes a user or a phone, and returns when.
+pub async fn note_revocation(api: &Arc<Shell>, writer: &Writer, name: &str) -> Result<u64, Status> {
+    let known = api.known.now(&*api.backend).await?;
+    let at_ms = records(api).await?.revocation_time_ms(name, now_ms());
+    note(writer, REVOKED_NAME, known.revoked.patch(name, at_ms)).await.map(|()| at_ms)
+}
+
+/// Answers with all users if the caller may get this path, and otherwise with the caller alone.
+pub(crate) async fn list(api: &Shell, call: &Call) -> Result<Answer, Status> {
+    let (backend, user) = (&*api.backend, &call.caller.user);
+    let (known, records) = (api.known.now(backend).await?, records(api).await?);
+    let mut bindings = backend.list(CLUSTER_ROLE_BINDINGS.kind(), None).await?;
+    bindings.extend(backend.list(ROLE_BINDINGS.kind(), None).await?);
+    let namespaces = backend.list(NAMESPACES.kind(), None).await?;
+    let lapse_s = |epoch: &str| {
+        let id = EpochId(hex::decode(epoch).ok()?.try_into().ok()?);
+        Some((epoch.to_owned(), api.identity.lapse_ms(&id)? / 1000))
+    };
+    let mut list = List::of(&Facts {
+        records: &records,
+        revoked: &known.revoked,
+        lapses_s: records.epochs().filter_map(lapse_s).collect(),
+        bindings: bindings.iter().map(|binding| &*binding.value).collect(),
+        namespaces: namespaces.iter().map(|namespace| &*namespace.value).collect(),
+        now_s: now_ms() / 1000,
+    });
+    if known.policy.allows(user, &access::path_action(&call.method, call.path())).is_none() {
+        list = List { items: list.user(&user.name).cloned().into_iter().collect(), warnings: Vec::new() };
+    } else if !backend.features().await?.has(Feature::Tenancy) {
+        let warning =
+            "machines before version 0.4 list no credentials and keep no users apart; skein status names them";
+        list.warnings.push(warning.to_owned());
+    }
+    Ok(json_answer(StatusCode::OK, &list))
+}
+
+pub async fn records(api: &Shell) -> Result<Records, Status> {
+    let map = ApiRef { kind: CONFIG_MAPS.kind(), namespace: SYSTEM_NAMESPACE.into(), name: RECORDS_NAME.into() };
+    Ok(api.backend.get(map).await?.map_or_else(Records::default, |map| Records::of(&map.value)))
+}
+
+/// Notes a credential with these claims. The daemon writes it, so that no undo of the caller's takes it from the list.
+pub async fn record(api: &Arc<Shell>, id: &str, kind: Kind, claims: &Claims) -> Result<(), Status> {
+    let record = Record {
+        user: claims.sub.clone(),
+        groups: if kind.is_phone() { Vec::new() } else { claims.groups.clone() },
+        kind,
+        issued_s: claims.iat,
+        expires_s: claims.exp,
+        epoch: hex::encode(api.identity.epochs().current().0),
+    };
+    let known = api.known.now(&*api.backend).await?;
+    let patch = records(api).await?.patch(id, &record, &known.revoked, now_ms() / 1000);
+    let patch = patch.map_err(|full| Status::new(403, "Forbidden", full.to_string()))?;
+    note(&own_writer(api), RECORDS_NAME, patch).await
+}
+
+/// Writes skein's own records.
+pub fn own_writer(api: &Arc<Shell>) -> Writer {
+    Writer::system(api, SYSTEM_USER).exempt()
+}
+
+/// Patches the data of one of skein's own ConfigMaps, which may not exist yet.
+async fn note(writer: &Writer, name: &str, data: Map<String, Value>) -> Result<(), Status> {
+    let maps = Address::of(&CONFIG_MAPS, SYSTEM_NAMESPACE);
+    let patch = json!({"data": data});
+    match writer.patch(&maps.named(name), &patch).await {
+        Err(status) if status.code == 404 => {}
+        patched => return patched.map(drop),
+    }
+    match writer.create(&maps, &json!({"metadata": {"name": name}, "data": data})).await {
+        Err(status) if status.code == 409 => writer.patch(&maps.named(name), &patch).await.map(drop),
+        created => created.map(drop),
+    }
+}
+
+pub(crate) async fn issue(api: &Arc<Shell>, request: &UserRequest) -> Result<String, Status> {
+    let now_s = api.known.now(&*api.backend).await?.revoked.issue_time_s(&request.user, now_ms() / 1000);
+    let claims = Claims::of_user(&request.user, request.groups.clone(), now_s, request.ttl_seconds);
+    let kind = if request.certificate { Kind::Certificate } else { Kind::Token };
+    Box::pin(record(api, &hex::encode(write::random_bytes::<8>()?), kind, &claims)).await?;
+    let secrets = api.identity.secrets();
+    let authorities = api.identity.authorities(now_ms());
+    let failed = |error: String| Status::new(500, "InternalError", error);
+    let write = |credential: &Credential<'_>| {
+        let user = (request.user.as_str(), credential);
+        kubeconfig(&api.cluster, &(api.server_url)(), &authorities, user, &request.namespace)
+    };
+    if request.certificate {
+        let group = request.groups.first().map(String::as_str);
+        let issued = client::issue(&secrets, &request.user, group, now_s, request.ttl_seconds);
+        return Ok(write(&Credential::Certificate(&issued.map_err(|error| failed(error.to_string()))?)));
+    }
+    let token = api.identity.tokens().sign(claims);
+    let token = token.map_err(|error| failed(format!("no randomness from the operating system: {error}")))?;
+    Ok(write(&Credential::Token(&token)))
+}
+
+/// Binds a role to a user, in a namespace or cluster-wide. `false` if the binding already exists.
+pub(crate) async fn bind(api: &Arc<Shell>, writer: &Writer, request: &UserRequest) -> Result<bool, Status> {
+    let (role, namespace) = (request.role.as_str(), request.namespace.as_str());
+    let known = api.known.now(&*api.backend).await?;
+    let has = |kind: &&str| known.policy.referred(&json!({"kind": kind, "name": role}), namespace).is_some();
+    // A role of the namespace's own is meant before one of the cluster that has its name.
+    let kinds = if namespace.is_empty() { &["ClusterRole"][..] } else { &["Role", "ClusterRole"] };
+    let kind = kinds.iter().find(|kind| has(kind)).ok_or_else(|| Status::not_found(&CLUSTER_ROLES, role))?;
+    let bindings = Address::of(if namespace.is_empty() { &CLUSTER_ROLE_BINDINGS } else { &ROLE_BINDINGS }, namespace);
+    let name = binding_name(&request.user, role);
+    let wanted = json!({
+        "metadata": {"name": name},
+        "roleRef": {"apiGroup": RBAC, "kind": kind, "name": role},
+        "subjects": [{"apiGroup": RBAC, "kind": "User", "name": request.user}],
+    });
+    match writer.create(&bindings, &wanted).await {
+        Err(status) if status.reason == "AlreadyExists" => {
+            is_bound(api, &wanted, namespace, status).await.map(|()| false)
+        }
+        other => other.map(|_| true),
+    }
+}
+
+/// Takes a role in the whole cluster from a user that was bound to it here.
+pub(crate) async fn unbind(writer: &Writer, request: &UserRequest) -> Result<(), Status> {
+    let name = binding_name(&request.user, &request.role);
+    writer.delete(&Address::of(&CLUSTER_ROLE_BINDINGS, "").named(&name), &json!({})).await.map(drop)
+}
+
+/// Whether the existing binding of that name matches the wanted one.
+async fn is_bound(api: &Shell, wanted: &Value, namespace: &str, taken: Status) -> Result<(), Status> {
+    let resource = if namespace.is_empty() { &CLUSTER_ROLE_BINDINGS } else { &ROLE_BINDINGS };
+    let name = wanted["metadata"]["name"].as_str().unwrap_or_default().into();
+    let object = ApiRef { kind: resource.kind(), namespace: namespace.into(), name };
+    let found = api.backend.get(object).await?;
+    let same = |field: &str| found.as_ref().is_some_and(|found| found.value[field] == wanted[field]);
+    if same("roleRef") && same("subjects") { Ok(()) } else { Err(taken) }
+}
+
+/// Validates a new user's name. The names of the administrator and the socket's user are reserved, or the audit log
+/// would misattribute requests.
+pub(crate) fn check_new_user(name: &str) -> Result<(), Status> {
+    check_name("user", name)?;
+    if [ADMIN, ROOT].contains(&name) {
+        return Err(Status::bad_request(format!("the user name {name:?} is reserved for the administrator")));
+    } else if name.starts_with(PHONE_PREFIX) {
+        return Err(Status::bad_request(format!("names that begin with {PHONE_PREFIX} are those of phones")));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_lifetime(seconds: u64) -> Result<(), Status> {
+    if !(1..=MAX_TTL_S).contains(&seconds) {
+        return Err(Status::bad_request(format!("expires: {seconds} s is not between 1 s and {MAX_TTL_S} s (a year)")));
+    }
+    Ok(())
+}
+
+fn check_name(what: &str, name: &str) -> Result<(), Status> {
+    let wrong = |why: &str| Err(Status::bad_request(format!("the {what} {name:?} cannot be: {why}")));
+    if name.is_empty() || name.chars().count() > MAX_NAME_CHARS {
+        return wrong(&format!("a name has 1 to {MAX_NAME_CHARS} characters"));
+    }
+    if name.chars().any(char::is_control) || name.trim() != name {
+        return wrong("it has control characters, or blanks around it");
+    }
+    if name.starts_with(RESERVED) || account_of(name).is_some() {
+        return wrong("names that begin with system: are Kubernetes' own");
+    }
+    Ok(())
+}

@@ -1,0 +1,131 @@
+//! The web page: its files at `/ui/`, which need no token, and what it asks for below `/skein/v1/page/`. Those routes give
+//! their caller nothing beyond the caller's own rights, so they are open to every user.
+
+mod phone;
+
+use std::sync::Arc;
+
+use axum::http::{HeaderValue, StatusCode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use skein_api::answer::{Answer, bytes_answer};
+use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::table::{Access, CallHandler, Route, json_reply};
+use skein_api::writer::{Address, Writer};
+use skein_compose::Cluster;
+use skein_kube::body::decode_yaml;
+use skein_kube::status::Status;
+use skein_web::compose::Pasted;
+use skein_web::project::{self, Project};
+use skein_web::{files, manifest, yaml};
+use tokio::sync::Semaphore;
+
+/// How many texts are worked on at once. Aliases can make one take tens of megabytes.
+static WORKERS: Semaphore = Semaphore::const_new(2);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ParseRequest {
+    text: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PrintRequest {
+    objects: Vec<Value>,
+}
+
+#[must_use]
+pub fn routes() -> Vec<Route<()>> {
+    let post = |path, handler: CallHandler<()>| Route::post(path, Access::User, handler).without_state();
+    vec![
+        Route::public_files("/ui/*", file),
+        Route::public_post("/ui/sign-in", |(), api, (origin, body)| Box::pin(phone::sign_in(api, origin, body))),
+        post("/skein/v1/page/parse", |(), _, call| json_reply(parse(call))),
+        post("/skein/v1/page/print", |(), _, call| json_reply(print(call))),
+        post("/skein/v1/page/compose", |(), api, call| json_reply(compose(api, call))),
+        post("/skein/v1/page/project", |(), api, call| json_reply(project(api, call))),
+        post("/skein/v1/page/phone", |(), api, call| json_reply(phone::offer(api, call))),
+        post("/skein/v1/page/sign-out", |(), api, call| json_reply(phone::sign_out(api, call))),
+    ]
+}
+
+fn file(path: &str) -> Option<Answer> {
+    let (content_type, bytes) = files::at(path)?;
+    let mut answer = bytes_answer(StatusCode::OK, content_type, bytes);
+    for (name, value) in files::HEADERS {
+        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    Some(answer)
+}
+
+async fn parse(call: &Call) -> Result<Value, Status> {
+    let ParseRequest { text } = body(&call.body)?;
+    let decode = |document: &str| decode_yaml(document.as_bytes()).map_err(|status| status.message);
+    Ok(json!(aside(move || manifest::parse(&text, decode)).await?.map_err(invalid)?))
+}
+
+async fn print(call: &Call) -> Result<Value, Status> {
+    let PrintRequest { objects } = body(&call.body)?;
+    Ok(json!({"texts": aside(move || Vec::from_iter(objects.iter().map(yaml::print))).await?}))
+}
+
+async fn compose(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+    let pasted: Arc<Pasted> = Arc::new(body(&call.body)?);
+    let named = pasted.clone();
+    let mut cluster = Cluster::new(&aside(move || named.name()).await?.map_err(invalid)?);
+    let mut lists = Vec::from_iter(cluster.lists().into_iter().map(|(kind, path)| (kind, path, 404)));
+    lists.extend(Cluster::AROUND.map(|(kind, path)| (kind, path.to_owned(), 403)));
+    // The namespace may not exist yet, and who may not read what is around it gets fewer checks.
+    for (kind, path, harmless) in lists {
+        match Writer::for_caller(api, call).get(&Address::from_path(&path)).await {
+            Err(status) if status.code == harmless => {}
+            list => cluster.set(kind, &list?),
+        }
+    }
+    let (user, random) = (call.user(), random()?);
+    aside(move || pasted.plan(&cluster, user, now_ms() / 1000, random)).await?.map_err(invalid)
+}
+
+/// What the caller may not list is left out, unless that is the services themselves.
+async fn project(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+    let request: project::Request = body(&call.body)?;
+    let mut cluster = Cluster::new(&request.namespace);
+    for (kind, path) in request.lists().map_err(invalid)? {
+        match Writer::for_caller(api, call).get(&Address::from_path(&path)).await {
+            Err(status) if status.code == 404 || (status.code == 403 && kind != "Deployment") => {}
+            list => cluster.set(kind, &list?),
+        }
+    }
+    Ok(json!(aside(move || Project::of(&cluster, &request)).await?.map_err(invalid)?))
+}
+
+/// Does work on a text on a thread of its own.
+async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    let permit = WORKERS.acquire().await;
+    let done = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        work()
+    });
+    // The YAML parser panics on a few malformed texts.
+    done.await.map_err(|_| invalid("the text is malformed; check its tags and commas"))
+}
+
+fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(bytes).map_err(|error| Status::bad_request(format!("the body cannot be read: {error}")))
+}
+
+fn invalid(why: impl std::fmt::Display) -> Status {
+    Status::new(422, "Invalid", why.to_string())
+}
+
+fn random() -> Result<String, Status> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(no_randomness)?;
+    Ok(hex::encode(bytes))
+}
+
+fn no_randomness(error: getrandom::Error) -> Status {
+    Status::internal(&format!("no randomness from the operating system: {error}"))
+}

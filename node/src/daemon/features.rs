@@ -1,0 +1,79 @@
+//! The one list of the daemon's features.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use skein_api::remote_logs::LogServer;
+use skein_api::stream_kind::StreamKind;
+use skein_api::usage;
+use skein_backup_jobs::Backups;
+use skein_handle::{Incoming, Registration};
+use skein_images::Images;
+use skein_inspect::Inspector;
+use skein_members::Members;
+use skein_storage::Storage;
+use skein_undo::UndoService;
+
+use super::backend::Daemon;
+use super::network::Bridge;
+
+/// The state of each feature, and of the streams that the daemon serves itself.
+pub(super) struct States {
+    pub(super) backups: Arc<Backups>,
+    pub(super) images: Arc<Images>,
+    pub(super) inspector: Arc<Inspector>,
+    pub(super) members: Arc<Members>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) undo: Arc<UndoService>,
+    pub(super) daemon: Arc<Daemon>,
+    pub(super) logs: LogServer,
+    pub(super) bridge: Arc<Bridge>,
+}
+
+pub(super) fn all() -> Registration<States> {
+    Registration::<States>::default()
+        .with(skein_backup_jobs::registration(), |states| &states.backups)
+        .with(skein_inspect::registration(), |states| &states.inspector)
+        .with(skein_members::registration(), |states| &states.members)
+        .with(skein_registry::registration(), |states| &states.images)
+        .with(skein_storage::registration(), |states| &states.storage)
+        .with(skein_undo::registration(), |states| &states.undo)
+        .routes(skein_page::routes().into_iter().map(|route| route.within(drop)))
+        .stream(StreamKind::Log, |states, Incoming { header, stream, .. }| {
+            // The requester reports what went wrong.
+            async move { _ = states.logs.serve(stream, &header).await }.boxed()
+        })
+        .stream(StreamKind::Session, |states, incoming| states.daemon.sessions.serve(incoming.stream).boxed())
+        .stream(StreamKind::Tunnel, |states, incoming| states.bridge.serve(incoming.peer, incoming.stream).boxed())
+        .stream(StreamKind::Usage, |states, incoming| usage::peers::serve(&*states.daemon, incoming.stream).boxed())
+}
+
+/// The path of every route that discovery does not list.
+#[must_use]
+pub fn routes() -> Vec<&'static str> {
+    all().rights().into_iter().map(|(path, _)| path).chain(skein_api::paths::ROUTES.iter().copied()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_api::table::Access;
+
+    use super::*;
+
+    /// The walk of all routes has no administrator, and so cannot tell these from routes that RBAC guards.
+    #[test]
+    fn machine_routes_stay_on_the_socket() {
+        let rights = all().rights();
+        for path in ["/skein/v1/backups", "/skein/v1/drills", "/skein/v1/fill", "/skein/v1/notify"] {
+            assert!(rights.contains(&(path, Some(Access::Socket))), "{path}");
+        }
+    }
+
+    #[test]
+    fn each_stream_has_one_handler() {
+        let served = all().stream_kinds();
+        for kind in StreamKind::all() {
+            assert_eq!(served.iter().filter(|it| **it == kind).count(), 1, "{kind:?}");
+        }
+    }
+}

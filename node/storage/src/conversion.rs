@@ -1,0 +1,133 @@
+//! Gives a new claim the data that it names in this node's trashes, in the form that the claim has.
+//!
+//! Data of the other form takes three steps, and each can be repeated after a crash:
+//!
+//! 1. It is copied, and the copy is put into the trash of the wanted form. Both are the same data from then on.
+//! 2. The original moves among the snapshots, where it stays for its time unless its room is needed. It must not stay in a trash, or an
+//!    undo could take it for the newest data.
+//! 3. The copy is given out as any deleted data is.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use skein_core::node::Heir;
+use skein_crdt_state::ClusterId;
+use skein_folders::{survey, sync};
+use skein_handle::peer_calls::blocking;
+use skein_model::copies::CopyState;
+use skein_model::objects::volume_claim::trash::{CopyFacts, Entry};
+use skein_model::objects::volume_claim::{VOLUMES_FOLDER, snapshots};
+use skein_volumes::{COPIES_FOLDER, Host};
+
+use super::transfers::{Job, NewCopy, Staged, check_room};
+use super::trash::place_of;
+use super::trash::store::Trash;
+use crate::Storage;
+
+/// What a trash has for a claim.
+pub(crate) enum Delivery {
+    /// The claim has its data.
+    Done,
+    /// It is being converted.
+    UnderWay,
+    /// No trash here has it.
+    Missing,
+}
+
+/// The parent of all folders, or that of all copies.
+pub(crate) fn parent_of(data_dir: &Path, is_copied: bool) -> PathBuf {
+    data_dir.join(if is_copied { COPIES_FOLDER } else { VOLUMES_FOLDER })
+}
+
+/// The entry of data that this node has just copied.
+pub(crate) fn new_entry(claim: skein_crdt_state::ObjectKey, at_ms: u64, is_copied: bool) -> Entry {
+    let unused = CopyFacts { state: CopyState::Complete, origin: 0, epoch: 0, record: None };
+    Entry::in_place(claim, at_ms, is_copied.then_some(unused))
+}
+
+/// One claim's way to its data.
+#[derive(Clone)]
+struct Route {
+    data_dir: PathBuf,
+    cluster: ClusterId,
+    heir: Heir,
+    /// The id of the data in a trash.
+    id: String,
+}
+
+impl Route {
+    /// The trash or the snapshots that have the data in this form, with its entry.
+    fn find(&self, is_copied: bool) -> io::Result<Option<(Trash, Entry)>> {
+        let parent = parent_of(&self.data_dir, is_copied);
+        for trash in [Trash::within(&parent), Trash::of_snapshots(&parent)] {
+            if let Some(entry) = trash.entry(&self.id)?.filter(Entry::has_data) {
+                return Ok(Some((trash, entry)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Steps 2 and 3, if the data is there in the wanted form.
+    fn deliver(&self) -> io::Result<Delivery> {
+        let Heir { claim, is_copied, .. } = &self.heir;
+        let target = self.data_dir.join(place_of(claim, *is_copied, &self.cluster));
+        let original = self.find(!is_copied)?;
+        let Some((trash, _)) = self.find(*is_copied)? else {
+            return Ok(match original {
+                _ if target.try_exists()? => Delivery::Done,
+                Some(_) => Delivery::UnderWay,
+                None => Delivery::Missing,
+            });
+        };
+        if let Some((other, entry)) = original {
+            let key = snapshots::key(claim, "original");
+            let aside = Trash::of_snapshots(&parent_of(&self.data_dir, !is_copied));
+            other.hand_over(&self.id, &aside, &key.uid(&self.cluster).to_string(), &Entry { claim: key, ..entry })?;
+        }
+        let prepare = |data: &Path| match is_copied {
+            true => skein_volumes::make_first_copy(data, &claim.to_string()),
+            false => Ok(()),
+        };
+        Ok(if trash.take(&self.id, claim, &target, prepare)? { Delivery::Done } else { Delivery::Missing })
+    }
+
+    /// Step 1.
+    fn convert(&self, job: &Job, host: &Host) -> io::Result<()> {
+        let Heir { claim, from, is_copied, bytes } = &self.heir;
+        let Some((trash, entry)) = self.find(!is_copied)? else { return Ok(()) };
+        let (source, parent) = (trash.data(&self.id), parent_of(&self.data_dir, *is_copied));
+        let staged = Staged::within(&parent)?;
+        if *is_copied {
+            job.pack(host, &source, &NewCopy { data_dir: &self.data_dir, id: &staged.id, claim, size: *bytes })?;
+        } else {
+            let scratch = Staged::within(&parent_of(&self.data_dir, true))?;
+            let unpack = |files: &Path| {
+                let bytes = survey(files, u64::MAX)?.bytes;
+                check_room(&parent, bytes).and_then(|()| job.copy(files, &staged.path, bytes))
+            };
+            host.read_files(&source, &scratch.id, Box::new(unpack))?;
+            sync(&staged.path)?;
+        }
+        trash.beside(&parent).put(&self.id, &new_entry(from.clone(), entry.deleted_ms, *is_copied), &staged.path)
+    }
+}
+
+impl Storage {
+    /// Gives a claim its data, or begins to convert that.
+    pub(crate) async fn deliver(&self, heir: Heir) -> io::Result<Delivery> {
+        // Also for an earlier claim: the data must not be taken from under it.
+        if self.transfers.reads(&heir.from) {
+            return Ok(Delivery::UnderWay);
+        }
+        let id = heir.from.uid(&self.handle.cluster).to_string();
+        let route = Route { data_dir: self.handle.data_dir.clone(), cluster: self.handle.cluster, heir, id };
+        let own = route.clone();
+        let delivery = blocking(move || own.deliver()).await?;
+        if matches!(delivery, Delivery::UnderWay) {
+            let host = self.host_of_copies()?;
+            let Heir { claim, from, .. } = route.heir.clone();
+            self.transfer(claim, Some(from), move |job| route.convert(job, &host));
+        }
+        Ok(delivery)
+    }
+}

@@ -1,0 +1,119 @@
+//! The data of deleted claims, as an undo sees it. `skein_model::objects::volume_claim::revival` has the rules.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use futures::future::BoxFuture;
+use skein_crdt_state::{Edit, LeafPath, ObjectKey, Scalar};
+use skein_history::undo::Data;
+use skein_model::objects::volume_claim::revival::{Form, Revived};
+use skein_values::volumes::VolumeUse;
+
+/// The data of one deleted claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeptData {
+    /// The claim.
+    pub claim: ObjectKey,
+    /// The names of the nodes that keep it.
+    pub machines: Vec<String>,
+    /// The room that it takes on one of them.
+    pub bytes: u64,
+    /// When the first of them drops it at the latest, in milliseconds since the Unix epoch.
+    pub until_ms: u64,
+    /// Whether another node's data of the claim has come back instead, which may lack writes of this.
+    pub is_passed_over: bool,
+}
+
+/// What would become of a claim's data if the claim were deleted. Sizes are in bytes, if they could be measured.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outlook {
+    /// It has none.
+    NoData,
+    /// It would stay in the PersistentVolume of this name.
+    Retained(String),
+    /// It would go to the trash, for its full time.
+    Trash(Option<u64>),
+    /// No undo could bring it back, for this reason.
+    NotKept(Option<u64>, String),
+}
+
+/// A claim as it was when it was deleted, or is just before that.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DeletedClaim {
+    /// Its key.
+    pub key: ObjectKey,
+    /// Its last stored leaves, hidden notes too.
+    pub leaves: BTreeMap<LeafPath, Scalar>,
+}
+
+/// Why a claim's data cannot come back now. The message is for the user, and says what to do.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DataError(pub String);
+
+/// Finds the data of deleted claims in the cluster, and brings it back.
+pub trait ClaimData: Send + Sync {
+    /// What reachable nodes keep, and warnings about nodes that did not answer.
+    fn kept(&self) -> BoxFuture<'_, (Vec<KeptData>, Vec<String>)>;
+
+    /// What would become of the data of a claim that still exists. Changes nothing.
+    ///
+    /// # Errors
+    /// When a node that has the data does not answer.
+    fn outlook(&self, claim: DeletedClaim) -> BoxFuture<'_, Result<Outlook, DataError>>;
+
+    /// Has the data of deleted claims moved to the trash, before pods name their successors. It waits a while for those that still use it.
+    fn put_away(&self, claims: Vec<ObjectKey>) -> BoxFuture<'_, ()>;
+
+    /// Succeeds if a claim has the data that it was to get from the trash, or was to get none.
+    ///
+    /// # Errors
+    /// Says what it waits for, as the end of a sentence about the claim.
+    fn has_returned(&self, claim: ObjectKey) -> BoxFuture<'_, Result<(), DataError>>;
+
+    /// Whether a claim's data can come back; `false`: it never had any that skein keeps. Changes nothing.
+    ///
+    /// # Errors
+    /// When it had data that cannot come back now.
+    fn check(&self, claim: DeletedClaim, accept_stale: bool) -> BoxFuture<'_, Result<bool, DataError>>;
+
+    /// Readies the data for a claim that is created as `new`, and returns the hidden leaves that the creation must carry. It waits
+    /// for pods that still use the data. It can be repeated after an interruption, also at another peer.
+    ///
+    /// # Errors
+    /// As [`ClaimData::check`], or when the data is still in use after the wait. Nothing is lost by that.
+    fn revive(
+        &self,
+        claim: DeletedClaim,
+        new: ObjectKey,
+        accept_stale: bool,
+        data: Option<Data>,
+    ) -> BoxFuture<'_, Result<Vec<Edit>, DataError>>;
+
+    /// Succeeds if a node still has this snapshot of a claim. Changes nothing.
+    ///
+    /// # Errors
+    /// When it has not, or does not answer.
+    fn check_snapshot(&self, snapshot: Revived) -> BoxFuture<'_, Result<(), DataError>>;
+
+    /// Succeeds if a claim that still exists can get this form and size, and returns the room that its data takes. Changes nothing.
+    ///
+    /// # Errors
+    /// What stands in the way.
+    fn check_conversion(
+        &self,
+        claim: DeletedClaim,
+        form: Form,
+        size: u64,
+    ) -> BoxFuture<'_, Result<Option<u64>, DataError>>;
+
+    /// How much data these claims have, and warnings about nodes that did not answer.
+    fn describe(&self, claims: Vec<ObjectKey>) -> BoxFuture<'_, (Vec<VolumeUse>, Vec<String>)>;
+
+    /// Begins to copy a folder or a file of this machine into a replicated claim that waits for its data. [`ClaimData::describe`] tells
+    /// how far that is.
+    ///
+    /// # Errors
+    /// When the claim waits for none, or this node keeps no copies.
+    fn fill(&self, claim: ObjectKey, path: Option<PathBuf>) -> BoxFuture<'_, Result<(), DataError>>;
+}

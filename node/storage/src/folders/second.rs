@@ -1,0 +1,40 @@
+//! Finds the folders on this node that belong to a claim whose data is on another. Each side of a partition may have made one, and
+//! only one counts afterwards. skein cannot merge files, so it keeps the other and names it.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use skein_core::node::Node;
+use skein_crdt_state::Kind;
+use skein_gossip::NodeId;
+use skein_handle::members::name_of;
+use skein_model::objects::volume_claim::{self, VOLUME_CLAIM_KIND};
+use skein_status::SecondFolder;
+
+/// The most that a node reports.
+const MAX_REPORTED: usize = 16;
+
+/// Where this node would have a folder of each claim that is on another member.
+pub(super) fn candidates(node: &Node, me: NodeId) -> Vec<SecondFolder> {
+    let store = node.store();
+    let kind = Kind::new(VOLUME_CLAIM_KIND);
+    let elsewhere = store.live(&kind).filter_map(|claim| {
+        let home = volume_claim::node(claim).filter(|home| *home != me && store.members().is_active(home))?;
+        let key = claim.key();
+        Some(SecondFolder {
+            claim: format!("{}/{}", key.namespace().unwrap_or_default(), key.name()),
+            path: volume_claim::folder(key, &store.cluster()),
+            home: name_of(node, &home),
+        })
+    });
+    elsewhere.collect()
+}
+
+/// Those of the candidates that have files, or cannot be read. For threads that may block.
+pub(super) fn with_files(data_dir: &Path, candidates: Vec<SecondFolder>) -> Vec<SecondFolder> {
+    let has_files = |folder: &SecondFolder| match std::fs::read_dir(data_dir.join(&folder.path)) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    };
+    candidates.into_iter().filter(has_files).take(MAX_REPORTED).collect()
+}

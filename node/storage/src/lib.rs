@@ -1,0 +1,110 @@
+//! Looks after the folders of claims and the data of deleted ones, and reports the size of the data directory's disk.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use skein_api::stream_kind::StreamKind;
+use skein_api::writer::Writer;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::{Handle, Registration};
+use skein_status::SecondFolder;
+use tokio::sync::{Notify, watch};
+use tracing::warn;
+
+mod advice;
+mod conversion;
+pub mod data;
+mod folders;
+mod revival;
+mod snapshots;
+mod transfers;
+pub mod trash;
+mod usage;
+
+/// The retry delay while the node cannot report its disk size yet.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// How many warnings are remembered. Beyond that they are all forgotten, and logged again.
+const MAX_WARNINGS: usize = 1024;
+
+/// What the tasks that look after claims share.
+pub struct Storage {
+    this: Weak<Storage>,
+    handle: Arc<Handle>,
+    /// Signals that a claim is about to be created which wants data from the trash.
+    expected: Notify,
+    /// What the last sweep of the trash could not do, for the status.
+    pub trash_faults: watch::Sender<Vec<String>>,
+    /// The folders here that their claims do not use, for the status.
+    pub second_folders: watch::Sender<Vec<SecondFolder>>,
+    transfers: transfers::Transfers,
+    snapshots: snapshots::Attempts,
+}
+
+impl Storage {
+    /// From now on, a container with a new image waits for the snapshots of its claims.
+    #[must_use]
+    pub fn new(handle: Arc<Handle>) -> Arc<Self> {
+        let storage = Arc::new_cyclic(|this| Storage {
+            this: this.clone(),
+            handle,
+            expected: Notify::new(),
+            trash_faults: watch::Sender::default(),
+            second_folders: watch::Sender::default(),
+            transfers: transfers::Transfers::default(),
+            snapshots: snapshots::Attempts::default(),
+        });
+        storage.handle.runtime.gate_starts(Arc::new(snapshots::Gate(Arc::downgrade(&storage))));
+        storage
+    }
+
+    /// Writes as this node's agent.
+    fn writer(&self) -> Writer {
+        Writer::system(&self.handle.api, "system:node").managed_by("agent")
+    }
+}
+
+pub fn registration() -> Registration<Storage> {
+    Registration::<Storage>::default()
+        .stream(StreamKind::ClaimData, |storage, incoming| storage.serve_trash(incoming.stream).boxed())
+        .stream(StreamKind::ClaimUse, |storage, incoming| storage.serve_claim_use(incoming.stream).boxed())
+        .task(|storage| run(storage).boxed())
+        .adviser()
+}
+
+/// The warnings that a task has logged, which meets the same trouble at each of its rounds.
+#[derive(Default)]
+pub(crate) struct Warnings(BTreeSet<String>);
+
+impl Warnings {
+    /// Logs a warning if it is new, and returns whether it is.
+    pub(crate) fn warn_once(&mut self, message: &str) -> bool {
+        if self.0.len() >= MAX_WARNINGS {
+            self.0.clear();
+        }
+        let is_new = self.0.insert(message.to_owned());
+        if is_new {
+            warn!("{message}");
+        }
+        is_new
+    }
+}
+
+/// Manages pod storage until the node stops.
+async fn run(storage: Arc<Storage>) {
+    let capacity = report_capacity(storage.handle.data_dir.clone(), storage.handle.core.clone());
+    let (parent, names) = (conversion::parent_of(&storage.handle.data_dir, false), storage.folder_names());
+    tokio::task::spawn_blocking(move || transfers::Staged::clear(&parent, names));
+    tokio::join!(capacity, folders::run(&storage), storage.sweep_trash(), storage.note_earlier_starts());
+}
+
+/// Reports the node's ephemeral storage once: as with a kubelet it is the size of the disk that has the pods' volumes.
+async fn report_capacity(data_dir: PathBuf, core: CoreHandle) {
+    let size = nix::sys::statvfs::statvfs(&data_dir).map(|disk| disk.blocks().saturating_mul(disk.fragment_size()));
+    let Ok(bytes @ 1..) = size else { return };
+    while matches!(core.query(move |node, now| node.report_storage(now, bytes)).await, Ok(false)) {
+        tokio::time::sleep(REPORT_AGAIN_AFTER).await;
+    }
+}

@@ -1,0 +1,255 @@
+//! The copies into new claims that run on this node: of a converted claim's data, and of a folder that moves in.
+//!
+//! A copy is made under a name of its own, compared with its source, and then renamed. So a crash leaves all of it or nothing, and nothing
+//! is remembered of one that was under way.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use skein_backup::size;
+use skein_crdt_state::ObjectKey;
+use skein_folders::{Disk, Phase, Reason, Survey, copy_tree, remove_tree, survey};
+use skein_handle::peer_calls::blocking;
+use skein_model::copies::Source;
+use skein_values::volumes::{SINGLE_FILE, Transfer, room_for, size_for};
+use skein_volumes::{COPIES_FOLDER, Host};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::Storage;
+use crate::data::DataError;
+
+/// How many copies run at once. Further ones are begun later.
+const MAX_RUNNING: usize = 4;
+/// The pause after a copy has failed, since the next may write as much again.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// How the names of staged copies end. The daemon removes those at its start.
+const UNFINISHED: &str = ".unfinished";
+
+/// One copy.
+#[derive(Debug)]
+pub(crate) struct Job {
+    /// The deleted claim whose data it reads, if that is in the trash.
+    source: Option<ObjectKey>,
+    stop: CancellationToken,
+    progress: Mutex<Transfer>,
+    failed_at: Mutex<Option<Instant>>,
+}
+
+/// The copies that run or have failed, by their claims.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers(Mutex<BTreeMap<ObjectKey, Arc<Job>>>);
+
+/// Nothing that these locks guard can be left half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Job {
+    fn is_running(&self) -> bool {
+        lock(&self.failed_at).is_none()
+    }
+
+    /// Copies and compares, and reports how far that is.
+    pub(crate) fn copy(&self, source: &Path, target: &Path, total_bytes: u64) -> io::Result<()> {
+        Ok(copy_tree(source, target, &|phase, done_bytes| {
+            let is_verifying = phase == Phase::Verifying;
+            *lock(&self.progress) = Transfer { is_verifying, done_bytes, total_bytes, failure: None };
+            if self.stop.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?)
+    }
+
+    /// Makes the first copy of a replicated volume of the files at `source`, under the id `id`.
+    pub(crate) fn pack(&self, host: &Host, source: &Path, target: &NewCopy<'_>) -> io::Result<()> {
+        let found = check_fit(source, target.data_dir, target.size)?;
+        let import = host.import(target.id, &target.claim.to_string(), target.size)?;
+        import.fill(Box::new(|files| {
+            let into = if source.is_dir() { files.to_owned() } else { files.join(SINGLE_FILE) };
+            self.copy(source, &into, found.bytes)
+        }))?;
+        import.finish()
+    }
+}
+
+/// A copy of a replicated volume that is to be made.
+pub(crate) struct NewCopy<'a> {
+    pub(crate) data_dir: &'a Path,
+    pub(crate) id: &'a str,
+    pub(crate) claim: &'a ObjectKey,
+    /// The size of its file system, in bytes.
+    pub(crate) size: u64,
+}
+
+/// Fails unless the files at `source` fit a replicated volume of this size, and that fits the disk.
+pub(crate) fn check_fit(source: &Path, data_dir: &Path, volume_bytes: u64) -> io::Result<Survey> {
+    let found = survey(source, u64::MAX)?;
+    if let Some(mount) = &found.mount {
+        return Err(io::Error::other(format!("{} is a mount point; unmount it", mount.display())));
+    }
+    let needed = size_for(found.bytes, found.entries);
+    if needed > volume_bytes {
+        return Err(io::Error::other(format!(
+            "its {} files of {} do not fit a volume of {}; give it --size {}Gi",
+            found.entries,
+            size(found.bytes),
+            size(volume_bytes),
+            needed.saturating_mul(2).div_ceil(1 << 30)
+        )));
+    }
+    check_room(&data_dir.join(COPIES_FOLDER), found.bytes)?;
+    Ok(found)
+}
+
+/// Fails unless a folder's disk has room for a copy of so much data.
+pub(crate) fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
+    let (needed, available) = (room_for(bytes), Disk::of(folder)?.available);
+    if needed <= available {
+        return Ok(());
+    }
+    let what = format!("it needs {} in {}, and {} are free", size(needed), folder.display(), size(available));
+    Err(io::Error::new(io::ErrorKind::StorageFull, format!("{what}; make room")))
+}
+
+/// A place for a folder or a copy that is being made. What is still there when it is dropped is removed.
+#[derive(Debug)]
+pub(crate) struct Staged {
+    /// Its name, which for a copy is its id.
+    pub(crate) id: String,
+    pub(crate) path: PathBuf,
+}
+
+impl Staged {
+    /// A new place in the parent of folders, or in that of copies.
+    pub(crate) fn within(parent: &Path) -> io::Result<Self> {
+        use std::os::unix::fs::DirBuilderExt as _;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+        let id = format!("{:x}{UNFINISHED}", getrandom::u64().map_err(io::Error::other)?);
+        Ok(Staged { path: parent.join(&id), id })
+    }
+
+    /// Removes what an earlier daemon has left in the parent of folders. No claim's folder has such a name, for lack of underscores.
+    pub(crate) fn clear(parent: &Path, names: impl IntoIterator<Item = String>) {
+        for id in names.into_iter().filter(|name| name.ends_with(UNFINISHED) && !name.contains('_')) {
+            drop(Staged { path: parent.join(&id), id });
+        }
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        if let Err(error) = remove_tree(&self.path, Reason::Unfinished) {
+            warn!(%error, "an unfinished copy stays until the daemon's next start");
+        }
+    }
+}
+
+impl Transfers {
+    /// How far the copy into a claim is.
+    pub(crate) fn of(&self, claim: &ObjectKey) -> Option<Transfer> {
+        lock(&self.0).get(claim).map(|job| lock(&job.progress).clone())
+    }
+
+    /// Whether a copy reads the data of this deleted claim.
+    pub(crate) fn reads(&self, source: &ObjectKey) -> bool {
+        lock(&self.0).values().any(|job| job.is_running() && job.source.as_ref() == Some(source))
+    }
+
+    /// Notes a new copy, unless one into that claim runs or has just failed, or too many run.
+    fn begin(&self, claim: &ObjectKey, source: Option<ObjectKey>, stop: CancellationToken) -> Option<Arc<Job>> {
+        let mut jobs = lock(&self.0);
+        let is_due = |job: &Arc<Job>| lock(&job.failed_at).is_some_and(|at| at.elapsed() >= RETRY_AFTER);
+        if !jobs.get(claim).is_none_or(is_due) || jobs.values().filter(|job| job.is_running()).count() >= MAX_RUNNING {
+            return None;
+        }
+        let job = Arc::new(Job { source, stop, progress: Mutex::default(), failed_at: Mutex::default() });
+        jobs.insert(claim.clone(), job.clone());
+        Some(job)
+    }
+}
+
+impl Storage {
+    /// Begins a copy into a claim, and returns whether it has. A failure is reported.
+    pub(crate) fn transfer(
+        &self,
+        claim: ObjectKey,
+        source: Option<ObjectKey>,
+        work: impl FnOnce(&Job) -> io::Result<()> + Send + 'static,
+    ) -> bool {
+        let Some(storage) = self.this.upgrade() else { return false };
+        let Some(job) = self.transfers.begin(&claim, source, self.handle.stop.child_token()) else { return false };
+        tokio::spawn(async move {
+            let own = job.clone();
+            match blocking(move || work(&own)).await {
+                Err(error) if !job.stop.is_cancelled() => {
+                    let message = format!("its data cannot be copied: {error}");
+                    warn!(%claim, "{message}");
+                    lock(&job.progress).failure = Some(error.to_string());
+                    *lock(&job.failed_at) = Some(Instant::now());
+                    // It fails only while the daemon stops.
+                    let _ = storage
+                        .handle
+                        .query(move |node, now| node.report_claim(now, &claim, "CopyFailed", message))
+                        .await;
+                }
+                outcome => {
+                    info!(%claim, is_done = outcome.is_ok(), "a copy into a claim has ended");
+                    lock(&storage.transfers.0).remove(&claim);
+                    storage.expected.notify_one();
+                }
+            }
+        });
+        true
+    }
+
+    /// Stops the copies into claims that were deleted.
+    pub(crate) async fn stop_needless_transfers(&self) {
+        let mut claims: Vec<ObjectKey> = lock(&self.transfers.0).keys().cloned().collect();
+        if claims.is_empty() {
+            return;
+        }
+        let deleted =
+            self.handle.query(move |node, _| claims.extract_if(.., |key| node.store().is_over(key)).collect());
+        let Ok::<Vec<ObjectKey>, _>(deleted) = deleted.await else { return };
+        lock(&self.transfers.0).retain(|claim, job| {
+            let is_deleted = deleted.contains(claim);
+            if is_deleted {
+                job.stop.cancel();
+            }
+            !is_deleted || job.is_running()
+        });
+    }
+
+    /// Begins the first copy of a replicated claim, from a folder or a file.
+    pub(crate) async fn fill_claim(&self, claim: ObjectKey, path: Option<PathBuf>) -> Result<(), DataError> {
+        let refusal = |why: &str| DataError(format!("the claim {} cannot be filled: {why}", claim.name()));
+        let host = self.host_of_copies().map_err(|error| refusal(&error.to_string()))?;
+        let key = claim.clone();
+        let found = self.handle.query(move |node, _| {
+            let volume = node.copied_volume(&key).filter(|it| it.source == Source::Backup && it.stored.is_none())?;
+            Some(volume.bytes).filter(|_| !node.store().members().is_observer(&node.me()))
+        });
+        let size = found.await.map_err(|stopped| refusal(&stopped.to_string()))?;
+        let size =
+            size.ok_or_else(|| refusal("it is no replicated claim that waits for data, or this is an observer"))?;
+        let (data_dir, key) = (self.handle.data_dir.clone(), claim.clone());
+        let id = claim.uid(&self.handle.cluster).to_string();
+        let has_begun = self.transfer(claim.clone(), None, move |job| match path {
+            Some(path) => job.pack(&host, &path, &NewCopy { data_dir: &data_dir, id: &id, claim: &key, size }),
+            None => {
+                let import = host.import(&id, &key.to_string(), size)?;
+                import.fill(Box::new(|_| Ok(()))).and_then(|()| import.finish())
+            }
+        });
+        if has_begun { Ok(()) } else { Err(refusal("this machine is busy with other copies; try again later")) }
+    }
+
+    pub(crate) fn host_of_copies(&self) -> io::Result<Host> {
+        let needs = "its daemon must be root, and have /dev/fuse, loop devices and e2fsprogs";
+        self.handle.volumes.clone().ok_or_else(|| io::Error::other(format!("that machine keeps no copies: {needs}")))
+    }
+}

@@ -1,0 +1,215 @@
+//! Asks the nodes how much data claims have, and whether one could be converted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use skein_api::backend::PeerStream;
+use skein_api::stream_kind::StreamKind;
+use skein_core::node::Node;
+use skein_crdt_state::{Kind, ObjectKey};
+use skein_folders::size;
+use skein_gossip::NodeId;
+use skein_handle::members::name_of;
+use skein_handle::peer_calls::{self, CallError, blocking};
+use skein_model::objects::home::Home;
+use skein_model::objects::volume_claim::revival::{Form, Former, Revived};
+use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, snapshots};
+use skein_model::release::Feature;
+use skein_model::request::Durability;
+use skein_values::volumes::VolumeUse;
+
+use super::conversion::parent_of;
+use super::transfers::{check_fit, check_room};
+use super::trash::place_of;
+use crate::Storage;
+use crate::data::{DataError, DeletedClaim, Outlook};
+
+/// How long a node may take to measure its claims, and to check one for its conversion.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(15);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(55);
+
+/// What a node is asked. It responds with a list of [`VolumeUse`] as JSON, to which later releases can add.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+enum Request {
+    Describe(Vec<ObjectKey>),
+    /// An error, unless it could give the claim the other form, or this size.
+    CheckConversion {
+        claim: ObjectKey,
+        to_copies: bool,
+        size: u64,
+    },
+}
+
+/// Where a claim's data is on a node.
+struct Place {
+    node: NodeId,
+    /// From the data directory.
+    path: String,
+    is_copied: bool,
+}
+
+/// `None`: skein keeps no data of it, and none is under way from a trash.
+fn place(node: &Node, key: &ObjectKey) -> Option<Place> {
+    let claim = node.store().object(key)?;
+    let Some(volume) = node.copied_volume(key) else {
+        let home = Home::read(node.store(), claim).filter(Home::is_provisioned)?;
+        return Some(Place { node: home.node, path: home.folder.path, is_copied: false });
+    };
+    let holder = volume.record.as_ref().map(|record| record.primary).or_else(|| Some(Revived::of(claim)?.node));
+    // Without either, this node may be filling it.
+    let path = place_of(key, true, &node.store().cluster());
+    Some(Place { node: holder.unwrap_or(node.me()), path, is_copied: true })
+}
+
+impl Storage {
+    async fn request_use(&self, node: NodeId, request: Request, limit: Duration) -> Result<Vec<VolumeUse>, CallError> {
+        let json: String = if node == self.handle.me {
+            tokio::time::timeout(limit, self.answer_use(request)).await.unwrap_or(Err(CallError::Timeout))?
+        } else {
+            peer_calls::call(&self.handle, (node, StreamKind::ClaimUse), &request, limit).await?
+        };
+        Ok(serde_json::from_str(&json).map_err(io::Error::from)?)
+    }
+
+    /// Answers a peer's [`Request`].
+    pub(crate) async fn serve_claim_use(&self, stream: PeerStream) {
+        peer_calls::serve(stream, |request: Request| self.answer_use(request)).await;
+    }
+
+    async fn answer_use(&self, request: Request) -> Result<String, CallError> {
+        let claims = match &request {
+            Request::Describe(claims) => claims.clone(),
+            Request::CheckConversion { claim, .. } => vec![claim.clone()],
+        };
+        let found = self.handle.query(move |node, _| {
+            let limit = |key: &ObjectKey| node.store().object(key).map(|claim| snapshots::limit_bytes(claim));
+            let found = claims.into_iter().filter_map(|key| Some((place(node, &key)?, limit(&key)?, key)));
+            (Vec::from_iter(found), node.keeps_deleted_data())
+        });
+        let (found, has_trash) = found.await?;
+        let mut items = Vec::new();
+        for (place, limit, key) in found {
+            let mut item = VolumeUse { transfer: self.transfers.of(&key), ..named(&key) };
+            let path = self.handle.data_dir.join(&place.path);
+            let facts =
+                blocking(move || path.exists().then(|| super::snapshots::facts(&path, limit, has_trash)).transpose());
+            if let Some(facts) = facts.await? {
+                item.used_bytes = Some(facts.bytes);
+                item.no_snapshot = facts.obstacle().filter(|_| limit > 0).map(|obstacle| obstacle.to_string());
+                if let Request::CheckConversion { to_copies, size, .. } = request {
+                    self.check_place(place, to_copies, size).await?;
+                }
+            }
+            items.push(item);
+        }
+        Ok(serde_json::to_string(&items).map_err(io::Error::from)?)
+    }
+
+    async fn check_place(&self, place: Place, to_copies: bool, volume_bytes: u64) -> io::Result<()> {
+        if place.is_copied == to_copies {
+            return Ok(());
+        }
+        self.host_of_copies()?;
+        let data_dir = self.handle.data_dir.clone();
+        let path = data_dir.join(place.path);
+        blocking(move || match to_copies {
+            true => check_fit(&path, &data_dir, volume_bytes).map(drop),
+            false => check_room(&parent_of(&data_dir, false), size::of(&path)),
+        })
+        .await
+    }
+
+    pub(crate) async fn describe_claims(&self, claims: Vec<ObjectKey>) -> (Vec<VolumeUse>, Vec<String>) {
+        let looked = self.handle.query(move |node, _| {
+            let mut by_node: BTreeMap<(NodeId, String, bool), Vec<ObjectKey>> = BTreeMap::new();
+            let mut items = Vec::new();
+            for key in claims {
+                let backed_up_ms = node.store().object(&key).and_then(|claim| snapshots::backed_up_ms(claim));
+                items.push(VolumeUse { backed_up_ms, ..named(&key) });
+                if let Some(Place { node: id, .. }) = place(node, &key) {
+                    by_node.entry((id, name_of(node, &id), node.alive().contains(&id))).or_default().push(key);
+                }
+            }
+            (items, by_node)
+        });
+        let (mut items, by_node) = match looked.await {
+            Ok(looked) => looked,
+            Err(stopped) => return (Vec::new(), vec![stopped.to_string()]),
+        };
+        let answers = by_node.into_iter().map(|((node, name, is_alive), claims)| async move {
+            let answer = if is_alive {
+                self.request_use(node, Request::Describe(claims), MEASURE_TIMEOUT).await
+            } else {
+                Err(CallError::Failed("it cannot be reached".to_owned()))
+            };
+            answer.map_err(|why| format!("the claims on {name} are not measured: {why}"))
+        });
+        let mut measured = BTreeMap::new();
+        let mut warnings = Vec::new();
+        for answer in join_all(answers).await {
+            match answer {
+                Ok(found) => measured.extend(found.into_iter().map(|it| ((it.namespace.clone(), it.name.clone()), it))),
+                Err(warning) => warnings.push(warning),
+            }
+        }
+        for item in &mut items {
+            if let Some(found) = measured.remove(&(item.namespace.clone(), item.name.clone())) {
+                *item = VolumeUse { backed_up_ms: item.backed_up_ms, ..found };
+            }
+        }
+        (items, warnings)
+    }
+
+    /// Notes on the claims with these uids that a backup has them.
+    pub async fn note_backup(&self, uids: BTreeSet<String>, time_ms: u64) {
+        let saved = self.handle.query(move |node, _| {
+            let (store, kind) = (node.store(), Kind::new(VOLUME_CLAIM_KIND));
+            let claims =
+                store.live(&kind).map(|claim| claim.key()).filter(|_| node.features().has(Feature::BackupTimes));
+            Vec::from_iter(claims.filter(|key| uids.contains(&key.uid(&store.cluster()).to_string())).cloned())
+        });
+        for claim in saved.await.into_iter().flatten() {
+            self.note_claim(&claim, vec![snapshots::note_backup(time_ms)], Durability::Local).await;
+        }
+    }
+
+    pub(crate) async fn check_convertible(
+        &self,
+        claim: DeletedClaim,
+        form: Form,
+        size: u64,
+    ) -> Result<Option<u64>, DataError> {
+        let key = claim.key.clone();
+        if let Outlook::Retained(volume) = self.outlook_of(Former::of(claim.key, &claim.leaves)).await? {
+            let patch = r#"'{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}'"#;
+            return Err(DataError(format!(
+                "its data is in the PersistentVolume {volume}, which outlasts it. If skein has made that, first: kubectl patch pv \
+                 {volume} -p {patch}"
+            )));
+        }
+        let claim = key.clone();
+        let looked = self.handle.query(move |node, _| {
+            let is_missing = node.store().object(&key).and_then(|it| Home::read(node.store(), it)).map(|it| it.state);
+            let place = place(node, &key).filter(|_| !is_missing.is_some_and(|state| state.is_missing));
+            (place.map(|place| (place.node, name_of(node, &place.node))), node.leadership().quorate)
+        });
+        let (holder, is_quorate) = looked.await.map_err(|stopped| DataError(stopped.to_string()))?;
+        let (node, name) =
+            holder.ok_or_else(|| DataError("its data is lost; skein status says what to do".to_owned()))?;
+        let to_copies = matches!(form, Form::Copies(_));
+        if to_copies && !is_quorate {
+            return Err(DataError("a replicated volume needs a majority of the voters; see skein status".to_owned()));
+        }
+        let answer = self.request_use(node, Request::CheckConversion { claim, to_copies, size }, CHECK_TIMEOUT).await;
+        let items = answer.map_err(|why| DataError(format!("on {name}, {why}")))?;
+        Ok(items.first().and_then(|item| item.used_bytes))
+    }
+}
+
+fn named(claim: &ObjectKey) -> VolumeUse {
+    let namespace = claim.namespace().into_iter().collect();
+    VolumeUse { namespace, name: claim.name().to_owned(), ..VolumeUse::default() }
+}

@@ -1,0 +1,273 @@
+//! Makes way for the data that an undo brings back.
+//!
+//! 1. No claim is deleted before its data is marked as displaced, which keeps it for its full time on any disk. Where a node cannot keep
+//!    it, no other data takes its place.
+//! 2. A StatefulSet is told to wait for the claim before the present one is deleted. It would otherwise make an empty one at once.
+//! 3. The pods that name the claim are deleted after it, so that their successors wait for the new one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde_json::json;
+use skein_api::backend::Rendered;
+use skein_api::write::random_bytes;
+use skein_api::writer::{Address, Writer};
+use skein_crdt_state::{Edit, ObjectKey, Operation, Scalar, path};
+use skein_history::Name;
+use skein_history::report::{About, EndedVolume};
+use skein_history::undo::{Action, CONVERTER, Data, Plan, Step, Volume};
+use skein_kube::resource::PODS;
+use skein_kube::status::Status;
+use skein_model::objects::volume_claim::named_by;
+use skein_model::objects::volume_claim::revival::Awaited;
+use skein_model::objects::volume_claim::trash::{DISPLACED_ANNOTATION, KEEP_MS};
+use skein_model::release::Feature;
+use skein_model::request::{Durability, WriteOp};
+use skein_storage::data::{DeletedClaim, Outlook};
+use tokio::time::{Instant, sleep};
+
+use super::prepare::Prepared;
+use super::{CLAIMS_AT_ONCE, LOOK_INTERVAL, Served as _, Undo, reference};
+use crate::history::View;
+
+/// How long a claim may take to end once its pods are deleted.
+pub(super) const END_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A pod that has a node, has not ended, and names a claim that returns.
+struct User {
+    name: Name,
+    /// Whether no workload makes it again.
+    is_bare: bool,
+}
+
+impl Undo {
+    pub(super) async fn is_upgraded(&self) -> Result<bool, Status> {
+        Ok(self.api.backend.features().await?.has(Feature::DataSwap))
+    }
+
+    /// A node of version 0.3 honours neither rule 1 nor rule 2. So until then an undo deletes no claim in its way, and only waits for
+    /// those that are being deleted.
+    pub(super) async fn wait_instead_before_upgrade(&self, plan: &mut Plan) -> Result<(), Status> {
+        if self.is_upgraded().await? {
+            return Ok(());
+        }
+        for mut step in std::mem::take(&mut plan.steps) {
+            if !step.name.is_claim() {
+                plan.steps.push(step);
+                continue;
+            } else if plan.displaces(&step) {
+                let why = "its name is in use again; delete that claim first, or upgrade all nodes to version 0.4";
+                plan.missing.push(format!("{}: {why}", step.name));
+                continue;
+            }
+            plan.terminating.extend(step.replaces.take().map(|_| step.name.clone()));
+            plan.steps.push(step);
+        }
+        Ok(())
+    }
+
+    /// Says what becomes of the data of the claims that the plan ends, and takes the steps out of it that rule 1 forbids.
+    pub(super) async fn check_volumes(&self, view: &View, plan: &mut Plan) -> Vec<EndedVolume> {
+        let data = &self.service.data;
+        let mut volumes = std::mem::take(&mut plan.volumes);
+        volumes.retain(|volume| volume.is_indirect || plan.steps.iter().any(|step| step.ends(&volume.key)));
+        let mut outlooks = Vec::new();
+        for volumes in volumes.chunks(CLAIMS_AT_ONCE) {
+            outlooks.extend(join_all(volumes.iter().map(|volume| data.outlook(stored(volume)))).await);
+        }
+        let mut ended = Vec::new();
+        for (volume, outlook) in volumes.into_iter().zip(outlooks) {
+            let replacing = plan.steps.iter().find(|step| step.replaces.as_ref() == Some(&volume.key));
+            let is_own = replacing.is_some_and(|step| step.key == volume.key && step.data.is_none());
+            let fate = match outlook {
+                Ok(Outlook::NoData) => Ok((None, "has no data".to_owned())),
+                Ok(Outlook::Retained(name)) => Ok((None, format!("stays in the PersistentVolume {name}"))),
+                Ok(Outlook::Trash(bytes)) => {
+                    Ok((bytes, format!("goes to the trash for {} hours", KEEP_MS / 3_600_000)))
+                }
+                Ok(Outlook::NotKept(bytes, why)) if replacing.is_none() => {
+                    Ok((bytes, format!("cannot come back: {why}")))
+                }
+                Ok(Outlook::NotKept(_, why)) => Err(why),
+                Err(error) => Err(error.to_string()),
+            };
+            let may_read = view.allows("get", &volume.name, &volume.name.namespace);
+            match fate {
+                Err(why) if may_read => {
+                    plan.steps.retain(|step| !step.ends(&volume.key));
+                    plan.missing.push(format!("{}: {why}", volume.name));
+                    continue;
+                }
+                Ok((bytes, fate)) if may_read && !is_own => {
+                    ended.push(EndedVolume { about: (&volume.name).into(), uid: volume.uid.clone(), bytes, fate });
+                }
+                _ if !may_read => plan.missing.push("it would delete a claim that you may not read".to_owned()),
+                _ => {}
+            }
+            plan.volumes.push(volume);
+        }
+        ended
+    }
+
+    /// The pods that have to restart, and the steps that create those again which no workload makes.
+    pub(super) async fn check_pods(&self, view: &View, plan: &mut Plan) -> Result<(Vec<About>, Vec<Step>), Status> {
+        let mut restarts = Vec::new();
+        let mut bare_pods = Vec::new();
+        for user in self.users(plan, Step::brings_claim).await? {
+            let name = &user.name;
+            let verbs = std::iter::once("delete").chain(user.is_bare.then_some("create"));
+            if let Some(verb) = verbs.into_iter().find(|verb| !view.allows(verb, name, &name.namespace)) {
+                plan.missing.push(format!("{name} has to restart, and you may not {verb} it"));
+            }
+            let is_deleted = plan.steps.iter().any(|step| step.name == *name && step.action == Action::Delete);
+            if user.is_bare && !is_deleted {
+                bare_pods.extend(view.history.again(name));
+            }
+            restarts.push(name.into());
+        }
+        Ok((restarts, bare_pods))
+    }
+
+    async fn users(&self, plan: &Plan, is_meant: fn(&Step) -> bool) -> Result<Vec<User>, Status> {
+        let is_in_way = |step: &&Step| is_meant(step) && !plan.terminating.contains(&step.name);
+        let claims: BTreeSet<(&str, &str)> =
+            plan.steps.iter().filter(is_in_way).map(|step| (&*step.name.namespace, &*step.name.name)).collect();
+        let mut users = Vec::new();
+        for namespace in claims.iter().map(|(namespace, _)| *namespace).collect::<BTreeSet<_>>() {
+            let names_one =
+                |pod: &Rendered| named_by(&pod.value["spec"]).iter().any(|it| claims.contains(&(namespace, it)));
+            for pod in self.api.backend.list(PODS.kind(), Some(Arc::from(namespace))).await? {
+                let Some(name) = pod.value["metadata"]["name"].as_str().filter(|_| may_run(&pod) && names_one(&pod))
+                else {
+                    continue;
+                };
+                let name = Name { kind: PODS.kind(), namespace: namespace.to_owned(), name: name.to_owned() };
+                users.push(User { name, is_bare: pod.key.as_ref().is_some_and(|key| *key.kind() == PODS.kind()) });
+            }
+        }
+        Ok(users)
+    }
+
+    /// Rule 1.
+    pub(super) async fn mark_displaced(&self, plan: &Plan) -> Result<(), Status> {
+        if !self.is_upgraded().await? {
+            return Ok(());
+        }
+        let mut annotation = "metadata.annotations".to_owned();
+        path::push_field(&mut annotation, DISPLACED_ANNOTATION);
+        for volume in &plan.volumes {
+            self.note(&volume.key, Edit::set(&annotation, Scalar::str(&volume.uid))).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a field as skein, so that it is no part of the operation. An object that has ended meanwhile needs none.
+    async fn note(&self, key: &ObjectKey, edit: Edit) -> Result<(), Status> {
+        let op = WriteOp::Edit { key: key.clone(), edits: vec![edit], if_heads: None };
+        let writer = Writer::system(&self.api, "system:node");
+        match writer.write_fields(op, Durability::One, hex::encode(random_bytes::<16>()?)).await? {
+            Err(error) if self.exists(key).await? => {
+                Err(Status::new(422, "Invalid", format!("{}: {error}", Name::of(key))))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Frees the names of the claims that some steps create, by rules 2 and 3.
+    pub(super) async fn make_way(&self, prepared: &Prepared, is_meant: fn(&Step) -> bool) -> Result<(), Status> {
+        let Prepared { plan, makers, bare_pods, .. } = prepared;
+        let returning: Vec<&Step> = plan.steps.iter().filter(|step| is_meant(step)).collect();
+        if returning.is_empty() || !self.is_upgraded().await? {
+            return Ok(());
+        }
+        for step in &returning {
+            self.free_name(step, makers.get(&step.name).map_or(&[][..], Vec::as_slice)).await?;
+        }
+        let until = Instant::now() + END_TIMEOUT;
+        loop {
+            // The leader may have placed another before it heard of the deletion.
+            for user in self.users(plan, is_meant).await? {
+                self.end_pod(&user).await?;
+            }
+            let mut left = None;
+            let is_user = |pod: &&Step| {
+                named_by(&pod.object()["spec"]).iter().any(|name| returning.iter().any(|step| step.name.name == *name))
+            };
+            let old_pods: Vec<&ObjectKey> = bare_pods.iter().filter(is_user).map(|step| &step.key).collect();
+            for key in returning.iter().filter_map(|step| step.replaces.as_ref()).chain(old_pods) {
+                if self.exists(key).await? {
+                    left = Some(Name::of(key));
+                }
+            }
+            match left {
+                None => break,
+                Some(name) if Instant::now() >= until => {
+                    return Err(Status::new(422, "Invalid", format!("{name} has not ended; skein status says why")));
+                }
+                Some(_) => sleep(LOOK_INTERVAL).await,
+            }
+        }
+        self.service.data.put_away(returning.iter().filter_map(|step| step.replaces.clone()).collect()).await;
+        Ok(())
+    }
+
+    async fn free_name(&self, step: &Step, makers: &[ObjectKey]) -> Result<(), Status> {
+        let incarnation = match &step.replaces {
+            Some(present) => Some(present.incarnation().saturating_add(1)),
+            None => self.api.backend.next_key(reference(&step.name)).await?.map(|key| key.incarnation()),
+        };
+        if let Some((incarnation, undo)) = incarnation.zip(self.request.id.clone()) {
+            let awaited = Awaited { incarnation, undo };
+            for set in makers {
+                self.note(set, awaited.edit(&step.name.name)).await?;
+            }
+        }
+        let Some(present) = &step.replaces else { return Ok(()) };
+        // By its uid: a claim that has taken the name since the plan was neither named nor marked.
+        let rendered = self.api.backend.get(reference(&step.name)).await?;
+        let Some(rendered) = rendered.filter(|it| it.key.as_ref() == Some(present)) else { return Ok(()) };
+        let options = json!({"preconditions": {"uid": rendered.value["metadata"]["uid"]}});
+        let mut deletion = step.clone();
+        if matches!(step.data, Some(Data::Converted(_))) && *present == step.key {
+            deletion.manager = (CONVERTER.to_owned(), Operation::Update);
+        }
+        match self.undoing(&deletion, Vec::new()).delete(&step.address(), &options).await {
+            Err(status) if status.code != 404 => {
+                for set in makers {
+                    self.note(set, Awaited::clear(&step.name.name)).await?;
+                }
+                Err(Status::new(status.code, "Invalid", format!("{}: {}", step.name, status.message)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn end_pod(&self, User { name, is_bare }: &User) -> Result<(), Status> {
+        // A workload's pod is not stored, so the history has nothing to take back of it.
+        let session = is_bare.then(|| self.session.clone());
+        let writer = self.writer.clone().undoing(session, ("skein".to_owned(), Operation::Update));
+        match writer.delete(&Address::of(&PODS, &name.namespace).named(&name.name), &json!({})).await {
+            Err(status) if status.code != 404 => {
+                Err(Status::new(status.code, "Invalid", format!("{name}: {}", status.message)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether this incarnation is still served.
+    pub(super) async fn exists(&self, key: &ObjectKey) -> Result<bool, Status> {
+        Ok(self.api.backend.get(reference(&Name::of(key))).await?.is_some_and(|it| it.key.as_ref() == Some(key)))
+    }
+}
+
+fn stored(volume: &Volume) -> DeletedClaim {
+    DeletedClaim { key: volume.key.clone(), leaves: volume.fields.clone() }
+}
+
+/// Whether a pod has a node, and has neither ended nor been deleted.
+fn may_run(pod: &Rendered) -> bool {
+    let has_ended = matches!(pod.value["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    pod.value["spec"]["nodeName"].is_string() && !has_ended && pod.value["metadata"]["deletionTimestamp"].is_null()
+}

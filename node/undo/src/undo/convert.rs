@@ -1,0 +1,129 @@
+//! Converts a claim to another class. The plan and its rules are in `skein_history::undo`, and it is carried out as an undo is.
+//!
+//! It ends once the new claim exists. The node with the data copies it then, also if this node and the client are gone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skein_api::backend::ApiRef;
+use skein_api::shell::Call;
+use skein_history::report::UndoRequest;
+use skein_history::undo::{Plan, Step};
+use skein_history::{Name, Object};
+use skein_kube::resource::{PERSISTENT_VOLUME_CLAIMS, STORAGE_CLASSES};
+use skein_kube::status::Status;
+use skein_model::objects::persistent_volume::VolumeRequest;
+use skein_model::objects::volume_claim::revival::{Form, Former};
+use skein_values::quantity::Quantity;
+use skein_values::storage::{is_local_name, is_local_provisioner};
+use skein_values::volumes::{Conversion, ConvertRequest};
+
+use super::prepare::Prepared;
+use super::{Served as _, Undo, claim_of};
+use crate::UndoService;
+use crate::history::View;
+
+pub(crate) async fn serve(service: &Arc<UndoService>, call: &Call) -> Result<Conversion, Status> {
+    let request: ConvertRequest = serde_json::from_slice(&call.body).map_err(|error| {
+        Status::bad_request(format!("a conversion takes namespace, name and class, and size and dryRun: {error}"))
+    })?;
+    let mut undo = Undo::new(service, call, UndoRequest::default())?;
+    // A StatefulSet that waits for the claim advises to undo this.
+    undo.request.id = Some(undo.session.id.clone());
+    super::to_the_end(Box::pin(async move { undo.convert(request).await })).await
+}
+
+fn refusal(name: &Name, why: impl std::fmt::Display) -> Status {
+    Status::new(422, "Invalid", format!("{name} is not converted: {why}"))
+}
+
+impl Undo {
+    async fn convert(&self, request: ConvertRequest) -> Result<Conversion, Status> {
+        let ConvertRequest { namespace, name, class, size, dry_run } = request;
+        let name = Name { kind: PERSISTENT_VOLUME_CLAIMS.kind(), namespace, name };
+        let view = self.view().await?;
+        if let Some(verb) = ["get", "delete", "create"].iter().find(|verb| !view.allows(verb, &name, &name.namespace)) {
+            return Err(Status::new(403, "Forbidden", format!("converting {name} needs the right to {verb} it")));
+        }
+        if let Some(size) = size.as_ref().filter(|size| !size.parse::<Quantity>().is_ok_and(|it| it.units() > 0)) {
+            return Err(refusal(&name, format!("\"{size}\" is no size; write one such as 20Gi")));
+        }
+        let absent = || Status::new(404, "NotFound", format!("there is no {name}; skein volume ls lists them"));
+        let claim = view.history.to_convert(&name).filter(|claim| view.may_read(claim)).ok_or_else(absent)?;
+        if !self.is_upgraded().await? {
+            return Err(refusal(&name, "that needs version 0.4 on all machines; skein status names the others"));
+        }
+        let form = self.form_of(&class).await?.ok_or_else(|| {
+            refusal(&name, format!("skein makes no volumes of the class \"{class}\"; name local or copies"))
+        })?;
+        let has_class = claim.fields.get("spec.storageClassName").and_then(|it| it.as_str()) == Some(&class);
+        if has_class && size.is_none() && !claim.is_ending() {
+            return Ok(Conversion::default());
+        }
+        let mut plan = view.history.conversion(claim, &class, form, size.as_deref());
+        let mut conversion = Box::pin(self.check_conversion(&view, &mut plan, claim, form)).await?;
+        let (restarts, bare_pods) = self.check_pods(&view, &mut plan).await?;
+        if let Some(why) = plan.missing.first() {
+            return Err(refusal(&name, why));
+        }
+        conversion.restarts = restarts.into_iter().map(|pod| pod.name).collect();
+        if !dry_run {
+            let makers = [(name.clone(), view.history.makers_of(&name))].into();
+            let prepared = Prepared { plan, makers, bare_pods, images: BTreeMap::new() };
+            Box::pin(self.make_all(&prepared)).await.map_err(|status| {
+                let next = "the conversion is not complete, and its data is kept. Remove the cause, and convert again";
+                Status::new(status.code, "Invalid", format!("{}; {next}", status.message))
+            })?;
+        }
+        Ok(conversion)
+    }
+
+    async fn form_of(&self, class: &str) -> Result<Option<Form>, Status> {
+        let stored = ApiRef { kind: STORAGE_CLASSES.kind(), namespace: "".into(), name: class.into() };
+        let stored = self.api.backend.get(stored).await?;
+        let stored = stored.as_ref().map(|class| &*class.value);
+        let provisioner = stored.and_then(|class| class["provisioner"].as_str());
+        let is_local = provisioner.map_or_else(|| is_local_name(class), is_local_provisioner);
+        Ok(skein_kube::copies::count(class, stored).map(Form::Copies).or(is_local.then_some(Form::Folder)))
+    }
+
+    /// Finds all that would keep the data from its new claim, before the present one is touched.
+    async fn check_conversion(
+        &self,
+        view: &View,
+        plan: &mut Plan,
+        claim: &Object,
+        form: Form,
+    ) -> Result<Conversion, Status> {
+        let name = &claim.name;
+        let data = &self.service.data;
+        let step = plan.steps.first().ok_or_else(Status::no_such_resource)?.clone();
+        let mut conversion = Conversion { is_needed: true, ..Conversion::default() };
+        if !Former::of(claim.key.clone(), &claim.fields).had_volume() {
+            return Err(refusal(name, "it has no data yet; delete it, and create it with that class"));
+        }
+        if claim.deleted_ms.is_some() {
+            data.check(claim_of(&step), false).await.map_err(|error| refusal(name, error))?;
+        } else {
+            let size = VolumeRequest::of(&step.object()["spec"]).bytes;
+            let checked = data.check_conversion(claim_of(&step), form, size).await;
+            conversion.bytes = checked.map_err(|error| refusal(name, error))?;
+        }
+        let ended = self.check_volumes(view, plan).await;
+        if step.replaces.as_ref().is_some_and(|present| *present != claim.key) {
+            let what = "an earlier conversion was interrupted, and the volume that has had its name since";
+            conversion.warnings.extend(ended.iter().map(|volume| format!("{what} {}", volume.fate)));
+        }
+        self.try_creation(&step).await.map_err(|status| refusal(name, status.message))?;
+        Ok(conversion)
+    }
+
+    /// Has the new claim validated and admitted. Its own name is taken, and its quota is what the present one gives back.
+    async fn try_creation(&self, step: &Step) -> Result<(), Status> {
+        let mut object = skein_kube::admission::storable(&PERSISTENT_VOLUME_CLAIMS, &step.object());
+        object["apiVersion"] = "v1".into();
+        object["kind"] = PERSISTENT_VOLUME_CLAIMS.kind_name.into();
+        object["metadata"]["generateName"] = format!("{}-", step.name.name).into();
+        self.writer.clone().dry_run_as_replacement().create(&step.collection(), &object).await.map(drop)
+    }
+}

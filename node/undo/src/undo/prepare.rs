@@ -1,0 +1,222 @@
+//! Finds the operation, plans its undo, and checks what the pure plan cannot know: rights, immutable fields, data and images.
+
+use std::collections::BTreeMap;
+
+use skein_api::access::authenticate::{ADMIN, ROOT};
+use skein_api::shell::now_ms;
+use skein_crdt_state::{Edit, ObjectKey, Scalar};
+use skein_history::report::{Item, Undone};
+use skein_history::undo::{Action, Data, Plan, Step};
+use skein_history::{Name, Object, Operation};
+use skein_images::{Earlier, Tag};
+use skein_kube::query::Query;
+use skein_kube::status::Status;
+use skein_values::rank::Rank;
+
+use super::{Served as _, Undo, claim_of};
+use crate::history::{View, no_operation};
+
+/// An undo that is ready to be made.
+pub(super) struct Prepared {
+    pub(super) plan: Plan,
+    /// For each claim that returns, the StatefulSets that would make an empty one.
+    pub(super) makers: BTreeMap<Name, Vec<ObjectKey>>,
+    /// The pods that have to restart, and that no workload makes again.
+    pub(super) bare_pods: Vec<Step>,
+    /// For each workload, the note of the images that it ran.
+    pub(super) images: BTreeMap<Name, Edit>,
+}
+
+impl Prepared {
+    /// The edits of hidden fields that go with a step.
+    pub(super) fn notes(&self, step: &Step) -> Vec<Edit> {
+        step.notes().into_iter().chain(self.images.get(&step.name).cloned()).collect()
+    }
+}
+
+/// What is to be undone.
+pub(super) struct Subject<'a> {
+    operation: &'a Operation,
+    item: Item,
+    /// Set if only this claim of it is meant.
+    claim: Option<&'a Object>,
+    with_data: bool,
+}
+
+impl Subject<'_> {
+    pub(super) fn plan(&self, view: &View) -> Plan {
+        match self.claim {
+            Some(claim) => view.history.bring_back(self.operation, claim),
+            None if self.with_data => view.history.undo_with_data(self.operation),
+            None => view.history.undo(self.operation),
+        }
+    }
+}
+
+impl Undo {
+    pub(super) async fn view(&self) -> Result<View, Status> {
+        View::of(&self.service, &self.caller, &Query::parse(None)?).await
+    }
+
+    pub(super) fn subject<'a>(&self, view: &'a View) -> Result<Subject<'a>, Status> {
+        let user = self.caller.name();
+        let id = self.request.id.as_deref();
+        let may_read = |object: &Object| view.may_read(object);
+        if let Some((operation, claim)) = id.and_then(|uid| view.history.deleted_claim(uid))
+            && may_read(claim)
+            && let Some(item) = view.history.item(operation, &|object| object.key == claim.key)
+        {
+            return Ok(Subject { operation, item, claim: Some(claim), with_data: false });
+        }
+        // The administrator has one name in a kubeconfig and another on the socket.
+        let is_own = |other: &str| other == user || [other, &user].iter().all(|name| [ADMIN, ROOT].contains(name));
+        let is_meant = |it: &&Operation| id.map_or(it.is_persons && is_own(&it.user), |id| it.id == id);
+        let mut meant = view.history.operations().iter().rev().filter(is_meant);
+        let found = meant.find_map(|it| Some((it, view.history.item(it, &may_read)?)));
+        let none = format!("{user} has made no operation that is still known; skein history shows those of others");
+        let (operation, item) = found.ok_or_else(|| id.map_or(Status::new(404, "NotFound", none), no_operation))?;
+        if !view.history.objects_of(operation).all(may_read) {
+            let message =
+                format!("the operation {} concerns objects that you may not read; ask an administrator", item.id);
+            return Err(Status::new(403, "Forbidden", message));
+        }
+        Ok(Subject { operation, item, claim: None, with_data: self.request.with_data })
+    }
+
+    pub(super) async fn prepare(&mut self) -> Result<(Prepared, Undone), Status> {
+        let view = self.view().await?;
+        let subject = self.subject(&view)?;
+        let mut plan = subject.plan(&view);
+        let mut warnings = [view.warnings.clone(), std::mem::take(&mut plan.warnings)].concat();
+        if subject.claim.is_none() {
+            let forgotten = view.history.forgotten(subject.operation, &|object| view.may_read(object));
+            plan.missing.extend(forgotten.missing);
+            warnings.extend(forgotten.warnings);
+            warnings.extend(view.history.deleted_after(subject.operation, &|object| view.may_read(object)));
+        }
+        warnings.extend(self.warning_of_shared_name(subject.operation));
+        self.request.id.get_or_insert_with(|| subject.item.id.clone());
+        self.session.undoes = Some(subject.item.id.clone());
+        self.wait_instead_before_upgrade(&mut plan).await?;
+        let mut refused = Vec::new();
+        for step in std::mem::take(&mut plan.steps) {
+            // Volumes come before claims, so a claim is checked against those that can return.
+            match self.check(&view, &plan, &step).await {
+                Ok(true) => plan.steps.push(step),
+                Ok(false) => {}
+                Err(why) => {
+                    plan.missing.push(format!("{}: {why}", step.name));
+                    refused.push(step);
+                }
+            }
+        }
+        refused.iter().for_each(|step| view.history.spare_for(step, &mut plan));
+        let volumes = self.check_volumes(&view, &mut plan).await;
+        let images = self.check_images(&mut plan, subject.operation).await?;
+        let (restarts, bare_pods) = self.check_pods(&view, &mut plan).await?;
+        let returning = plan.steps.iter().filter(|step| step.brings_claim());
+        let makers = returning.map(|step| (step.name.clone(), view.history.makers_of(&step.name))).collect();
+        let undone = Undone {
+            snapshots: view.history.earlier_data(subject.operation, &plan),
+            operation: subject.item,
+            steps: plan.steps.iter().map(Into::into).collect(),
+            left_alone: plan.left_alone.clone(),
+            missing: plan.missing.clone(),
+            warnings,
+            done: false,
+            volumes,
+            restarts,
+            pending: Vec::new(),
+            whole: Some(false),
+        };
+        Ok((Prepared { plan, makers, bare_pods, images }, undone))
+    }
+
+    /// People who share a kubeconfig have one name, and so one last operation.
+    fn warning_of_shared_name(&self, operation: &Operation) -> Option<String> {
+        let is_foreign = operation.computer.is_some() && operation.computer != self.session.computer;
+        (self.request.id.is_none() && is_foreign).then(|| {
+            format!(
+                "this was typed on another computer; if others are {} too, check with skein history that it is yours",
+                operation.user
+            )
+        })
+    }
+
+    /// Whether a step is needed, or why it cannot be made.
+    async fn check(&self, view: &View, plan: &Plan, step: &Step) -> Result<bool, String> {
+        let verb = match step.action {
+            Action::Create => "create",
+            Action::Change => "patch",
+            Action::Delete => "delete",
+        };
+        for verb in std::iter::once(verb).chain(step.replaces.as_ref().map(|_| "delete")) {
+            if !view.allows(verb, &step.name, &step.name.namespace) {
+                return Err(format!("you may not {verb} it"));
+            }
+        }
+        let data = &self.service.data;
+        if let Some(Data::Earlier(snapshot, _)) = &step.data {
+            return data.check_snapshot(snapshot.clone()).await.map(|()| true).map_err(|it| it.to_string());
+        }
+        // The data of a claim that still exists is not in the trash yet.
+        let exists = plan.terminating.contains(&step.name) || step.replaces.as_ref() == Some(&step.key);
+        let needs_trash = step.brings_claim() && !exists && !plan.brings_volume_of(&step.key);
+        if needs_trash {
+            let has_data = data.check(claim_of(step), self.request.accept_stale).await.map_err(|it| it.to_string())?;
+            return Ok(has_data || !plan.displaces(step));
+        }
+        if step.action == Action::Change {
+            self.check_tags(step).await?;
+            match self.writer_for(step).dry_run().patch(&step.address(), &step.patch()).await {
+                // Another refusal may be gone by its turn, such as that of a webhook which returns.
+                Err(status) if status.code == 422 => return Err(status.message),
+                _ => {}
+            }
+        }
+        Ok(true)
+    }
+
+    /// A tag that leads to nothing would keep pods from starting.
+    async fn check_tags(&self, step: &Step) -> Result<(), String> {
+        let has_tags = step.name.is_image_tags() || step.name.is_own_image_tags();
+        if !has_tags {
+            return Ok(());
+        }
+        let returning = step.wanted.iter().filter(|(path, value)| step.found.get(*path) != Some(value));
+        // What somebody else has put into the ConfigMap is no tag.
+        let tags: Vec<Tag> = returning.filter_map(|(_, value)| serde_json::from_str(value.as_str()?).ok()).collect();
+        for tag in tags {
+            let name = tag.name.clone();
+            if !self.service.images.has_image_of(tag).await {
+                return Err(format!("no machine that is up still has the earlier image {name}; push it again"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The notes by which workloads run the images that they ran. One that is gone is missing if another would run in its
+    /// place, but its workload can return without it.
+    async fn check_images(&self, plan: &mut Plan, operation: &Operation) -> Result<BTreeMap<Name, Edit>, Status> {
+        let mut notes = BTreeMap::new();
+        if !self.is_upgraded().await? {
+            return Ok(notes);
+        }
+        for step in plan.steps.iter().filter(|step| step.name.rank() == Rank::Workload && step.starts_pods()) {
+            let ran = self.service.images.ran(step.key.to_string(), operation.stamp.millis()).await;
+            let (earlier, gone) = ran.map_err(|error| Status::unavailable(error.to_string(), 5))?;
+            for gone in gone {
+                let lack = format!("{}: no machine that is up has the image {} that it ran", step.name, gone.image);
+                if gone.has_successor {
+                    plan.missing.push(format!("{lack}; it would run a later one"));
+                } else {
+                    plan.warnings.push(format!("{lack}; its pods need an image of that name to start"));
+                }
+            }
+            // It may have been brought back before, and deleted before any pod started.
+            let note = earlier.note(now_ms()).map(|note| Scalar::str(&note)).or(step.found.get(Earlier::NOTE).cloned());
+            notes.extend(note.map(|note| (step.name.clone(), Edit::set(Earlier::NOTE, note))));
+        }
+        Ok(notes)
+    }
+}

@@ -1,0 +1,45 @@
+//! The routes that say how much data claims have, and that fill a new one from a folder of this machine.
+
+use serde_json::{Value, json};
+use skein_api::backend::ApiRef;
+use skein_api::shell::Call;
+use skein_history::Name;
+use skein_history::report::List;
+use skein_kube::authorize::Action;
+use skein_kube::query::Query;
+use skein_kube::resource::PERSISTENT_VOLUME_CLAIMS;
+use skein_kube::status::Status;
+use skein_values::volumes::{FillRequest, VolumeUse};
+
+use crate::UndoService;
+
+/// The claims that the caller may read, of one `namespace` and `name` if those are given.
+pub(crate) async fn list(service: &UndoService, call: &Call) -> Result<List<VolumeUse>, Status> {
+    let query = Query::parse(call.uri.query())?;
+    let api = &service.handle.api;
+    let given = |name| query.get(name).filter(|text| !text.is_empty());
+    let known = api.known.now(&*api.backend).await?;
+    let is_meant = |claim: &Name| {
+        let (resource, user) = (PERSISTENT_VOLUME_CLAIMS.plural, &call.caller.user);
+        let (namespace, name) = (&*claim.namespace, &*claim.name);
+        let action = Action::Resource { verb: "get", group: "", resource, subresource: "", namespace, name };
+        given("name").is_none_or(|requested| requested == name)
+            && (user.is_master() || known.policy.allows(user, &action).is_some())
+    };
+    let claims = api.backend.list(PERSISTENT_VOLUME_CLAIMS.kind(), given("namespace").map(Into::into)).await?;
+    let keys = claims.iter().filter_map(|claim| claim.key.clone()).filter(|key| is_meant(&Name::of(key)));
+    let (items, warnings) = service.data.describe(keys.collect()).await;
+    Ok(List { items, warnings })
+}
+
+/// Begins the copy.
+pub(crate) async fn fill(service: &UndoService, call: &Call) -> Result<Value, Status> {
+    let FillRequest { namespace, name, path } = serde_json::from_slice(&call.body)
+        .map_err(|error| Status::bad_request(format!("fill takes namespace, name and path: {error}")))?;
+    let api = &service.handle.api;
+    let absent = Status::new(404, "NotFound", format!("there is no claim {namespace}/{name}"));
+    let claim = ApiRef { kind: PERSISTENT_VOLUME_CLAIMS.kind(), namespace: namespace.into(), name: name.into() };
+    let claim = api.backend.get(claim).await?.and_then(|claim| claim.key.clone()).ok_or(absent)?;
+    service.data.fill(claim, path).await.map_err(|error| Status::new(422, "Invalid", error.to_string()))?;
+    Ok(json!({}))
+}

@@ -1,0 +1,12 @@
+//! What a request does with an object of Kubernetes' API.
+
+/// What a request does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verb {
+    Get,
+    Create,
+    Replace,
+    /// Applies a JSON merge patch.
+    Patch,
+    Delete,
+}
