@@ -3,6 +3,7 @@
 use std::path::Path;
 
 const DOCUMENT: &str = include_str!("../../SECURITY.md");
+const DEFENCES: &str = include_str!("../../docs/internals/security-tests.md");
 const NETWORK: &str = include_str!("../../docs/internals/network-tests.md");
 const DATA: &str = include_str!("../../docs/data/replicated-volumes.md");
 
@@ -15,7 +16,7 @@ fn named(text: &str) -> Vec<(&str, &str)> {
 #[test]
 fn each_claim_names_a_test_that_is_there() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let missing: Vec<String> = [DOCUMENT, NETWORK, DATA]
+    let missing: Vec<String> = [DEFENCES, NETWORK, DATA]
         .into_iter()
         .flat_map(named)
         .filter(|(file, test)| {
@@ -30,9 +31,12 @@ fn each_claim_names_a_test_that_is_there() {
 #[test]
 fn no_row_of_what_stops_an_attacker_is_without_a_test() {
     let rows = DOCUMENT.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| What they do"));
-    let bare: Vec<&str> = rows.filter(|row| named(row).is_empty()).collect();
-    assert!(bare.is_empty(), "rows of SECURITY.md that name no test: {bare:#?}");
-    assert!(named(DOCUMENT).len() > 20, "the tests are not found in it any more");
+    let attacks: Vec<&str> = rows.filter_map(|row| row.split('|').nth(1)).map(str::trim).collect();
+    assert!(attacks.len() > 20, "the rows of SECURITY.md are not found any more");
+    let entries = DEFENCES.split("\n- ").filter(|entry| !named(entry).is_empty());
+    let tested: Vec<&str> = entries.filter_map(|entry| entry.lines().next()).collect();
+    let bare: Vec<&str> = attacks.into_iter().filter(|attack| !tested.contains(attack)).collect();
+    assert!(bare.is_empty(), "rows of SECURITY.md without a test in docs/internals/security-tests.md: {bare:#?}");
 }
 
 #[test]
