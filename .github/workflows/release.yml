@@ -8,7 +8,13 @@ permissions:
   contents: write
 
 jobs:
+  advisories:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/advisories.yml
+
   release:
+    needs: advisories
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
