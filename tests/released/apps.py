@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import users
 import volumes
 from bench import PATIENCE_S, Bench, check, check_none, poll
 
@@ -52,6 +53,18 @@ def check_image(bench: Bench, image: dict[str, str]) -> None:
     manifest = json.loads(text)
     digests = [part["digest"] for part in [manifest["config"], *manifest["layers"]]]
     check_none("all its parts are whole", [it for it in digests if digest_of(from_registry(bench, f"{name}/blobs/{it}")) != it])
+
+
+def check_large_values(bench: Bench, digests: dict[str, str]) -> None:
+    for node in NODES:
+        found = {path: digest_of(bench.get(node, path).get("data", {}).get("value", "").encode()) for path in digests}
+        check_none(f"{node}: the large values are whole", [path for path in digests if found[path] != digests[path]])
+
+
+def check_overwritten(bench: Bench, secret: dict[str, Any]) -> None:
+    undone = bench.cli(FIRST, "undo", secret["operation"], "--yes")
+    found = bench.get(FIRST, secret["path"]).get("data")
+    check("skein undo brings an overwritten Secret back", found == secret["data"], undone.stdout + undone.stderr)
 
 
 def check_project(bench: Bench, project: dict[str, Any]) -> None:
@@ -98,18 +111,26 @@ def check_trash(bench: Bench, trash: dict[str, Any]) -> None:
         check_none(f"{node}: its copy has them all", lost)
 
 
-def check_apps(bench: Bench, release: Path) -> None:
-    bench.unpack(release / "apps.tar.gz")
-    expected = json.loads((release / "apps.json").read_text())
-    clock = clock_at(expected["packedAt"])
+def start_cluster(bench: Bench, clock: dict[str, str]) -> bool:
     for node, address in NODES.items():
         subprocess.run(["ip", "address", "add", f"{address}/32", "dev", "lo"], check=True)
         # They ran under Docker, but no pod needs to run here.
         flags = ["--listen", f"{address}:7311", "--api", f"{address}:7443", "--runtime", "process"]
         bench.start(node, "up", "--data-dir", bench.work / node, *flags, **clock)
         if not bench.check_ready(f"{node} starts", node):
-            return
-    if check("the nodes find each other", all(map(bench.has_majority, NODES))):
+            return False
+    return check("the nodes find each other", all(map(bench.has_majority, NODES)))
+
+
+def check_apps(bench: Bench, release: Path) -> None:
+    bench.unpack(release / "apps.tar.gz")
+    expected = json.loads((release / "apps.json").read_text())
+    if start_cluster(bench, clock_at(expected["packedAt"])):
         check_image(bench, expected["image"])
+        if "users" in expected:
+            check_image(bench, expected["namespaceImage"])
+            users.check_users(bench, FIRST, list(NODES.values()), expected["users"])
+            check_large_values(bench, expected["largeValues"])
+            check_overwritten(bench, expected["overwritten"])
         check_project(bench, expected["project"])
         check_trash(bench, expected["trash"])

@@ -15,12 +15,14 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 import apps
 import interface
+import recovery
 import store
 import volumes
 from bench import HERE, Bench, failures, isolated
 
 # Each part, and the file that a release has if the part applies to it. The slowest come first.
 PARTS = {
+    "recovery": (recovery.check_recovery, "recovery.json"),
     "volumes": (volumes.check_volumes, "volumes.tar.gz"),
     "apps": (apps.check_apps, "apps.tar.gz"),
     "backup": (volumes.check_backup, "backup.tar.gz"),
@@ -30,7 +32,7 @@ PARTS = {
 }
 # Every release has these, so a lost file must fail its part instead of skipping it.
 ALWAYS = {"store", "settings", "names"}
-STORED = {"volumes", "apps", "backup", "store"}
+STORED = {"recovery", "volumes", "apps", "backup", "store"}
 # Parts mostly wait for elections, but too many daemons at once would disturb the tests that run beside this one.
 PARTS_AT_ONCE = 4
 

@@ -51,6 +51,9 @@ def quoted_in_source() -> set[str]:
 
 def check_names(bench: Bench, release: Path) -> None:
     check_none("every verb and flag is there", lost_words(lines(release / "flags.txt"), flags_now(bench)))
+    if (release / "aliases.txt").exists():
+        refused = [line for line in lines(release / "aliases.txt") if bench.run(bench.skein, *line.split(), "--help").returncode != 0]
+        check_none("every alias is there", refused)
     # Reasons show only when something goes wrong, so they cannot be asked for.
     quoted = quoted_in_source()
     for file, what in (("events.txt", "every reason of events"), ("reasons.txt", "every reason that metrics count")):
