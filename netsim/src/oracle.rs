@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skein_crdt_state::{Hlc, ObjectKey, ObjectState, WriteId, snapshot};
 use skein_gossip::NodeId;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::{Feature, Features};
 use skein_model::request::{RequestId, WriteError, WriteOp, WriteReply};
 
 use crate::counts::Excuse;
@@ -44,8 +44,8 @@ pub struct UserWrite {
     pub stamp: Option<Hlc>,
     /// The host that wrote it: the peer, or the one that decided it.
     pub author: usize,
-    /// Whether its peer knew that the cluster had reached the fourth release.
-    pub is_of_fourth_release: bool,
+    /// Whether its peer knew that the cluster reserves names.
+    pub reserves_names: bool,
 }
 
 /// All writes of all users.
@@ -111,7 +111,7 @@ impl Oracle {
                 held_by,
                 stamp: None,
                 author: peer,
-                is_of_fourth_release: release >= FOURTH_RELEASE,
+                reserves_names: Features::of(release).has(Feature::ReservedNames),
             },
         );
     }

@@ -94,7 +94,7 @@ mod tests {
             held_by: Vec::new(),
             stamp,
             author: 0,
-            is_of_fourth_release: true,
+            reserves_names: true,
         }
     }
 

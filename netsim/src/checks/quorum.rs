@@ -43,7 +43,8 @@ fn is_always_quorum(slot: &str) -> bool {
 /// The excuse of a workload, or a part of one, that waits for a majority that cannot come: for a lease, or for the agreement on a release.
 pub(super) fn stranded(world: &World, key: &ObjectKey) -> Option<Excuse> {
     let node = world.hosts[*world.up().first()?].node.as_ref()?;
-    let waits = needs_lease(node, key) || WorkloadKind::owning(key).is_some_and(|kind| kind.since > node.release());
+    let waits =
+        needs_lease(node, key) || WorkloadKind::owning(key).is_some_and(|kind| !node.features().has(kind.feature));
     (waits && lacks_majority(world)).then_some(Excuse::NoMajority)
 }
 

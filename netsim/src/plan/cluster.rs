@@ -194,7 +194,7 @@ impl Cluster {
             last_contact: self.last_contact.clone(),
             seen_24h: self.store.members().active().clone(),
             quorate: true,
-            release: Release { number: SUPPORTED_RELEASE, since_ms: 0, third_since_ms: 0, fourth_since_ms: 0 },
+            release: Release::new(SUPPORTED_RELEASE, |_| 0),
         }
     }
 

@@ -8,6 +8,7 @@ use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
 use skein_model::copies::{CopyState, Link, Order, Salvage};
 use skein_model::fitness::{Failure, Part};
+use skein_model::release::Feature;
 
 use super::{Event, World};
 use crate::checks::volumes;
@@ -61,7 +62,7 @@ impl World {
     }
 
     fn tell_copies(&mut self, number: usize) {
-        if !self.knobs.volumes || self.is_outdated(number) && self.busy {
+        if !self.knobs.volumes || self.lacks(number, Feature::ReplicatedVolumes) && self.busy {
             return;
         }
         let copies = &mut self.hosts[number].copies;

@@ -7,7 +7,7 @@ use skein_core::node::{Effect, Input, Node, NodeConfig};
 use skein_crdt_state::store::tables;
 use skein_crdt_state::{Hlc, Kind};
 use skein_model::objects::JOB_KIND;
-use skein_model::release::SUPPORTED_RELEASE;
+use skein_model::release::{Feature, Features, SUPPORTED_RELEASE};
 use skein_model::request::{RequestId, WriteError, WriteReply};
 use skein_model::runtime::{ContainerInfo, ContainerRef, RuntimeAction, RuntimeEvent};
 use skein_model::sites::ROAMS_LABEL;
@@ -100,7 +100,7 @@ impl World {
             api_address: format!("10.0.0.{number}:7443"),
             version: "netsim".into(),
             speaks: if self.is_outdated(number) && (self.busy || self.knobs.kinds == Kinds::Nothing) {
-                1
+                self.knobs.upgrades_from
             } else {
                 SUPPORTED_RELEASE
             },
@@ -119,10 +119,16 @@ impl World {
         }
     }
 
-    /// Whether a daemon is in its first start in a run with upgrades, and so of the first release.
+    /// Whether a daemon is in its first start in a run with upgrades, and so of an earlier release.
     #[must_use]
     pub fn is_outdated(&self, number: usize) -> bool {
         self.knobs.upgrades && !self.knobs.sites && self.hosts[number].start <= 1
+    }
+
+    /// Whether a daemon is of an earlier release that lacks a feature.
+    #[must_use]
+    pub fn lacks(&self, number: usize, feature: Feature) -> bool {
+        self.is_outdated(number) && !Features::of(self.knobs.upgrades_from).has(feature)
     }
 
     /// The engine of a host answers from now on, or does not; its daemon notices.

@@ -149,6 +149,22 @@ fn renewed(world: &World) -> Vec<(Option<i64>, usize)> {
 }
 
 #[test]
+fn upgrade_from_the_last_release() {
+    let last = SUPPORTED_RELEASE - 1;
+    let mut world = formed(Knobs { upgrades: true, upgrades_from: last, ..Knobs::calm(7, 4) });
+    let is_at =
+        |world: &World, release| world.hosts.iter().all(|host| host.node.as_ref().unwrap().release() == release);
+    for host in 0..4 {
+        pass(&mut world, 10);
+        assert!(is_at(&world, last), "h{host} is not upgraded yet");
+        world.kill(host);
+        world.boot(host);
+    }
+    pass(&mut world, 15);
+    assert!(is_at(&world, SUPPORTED_RELEASE));
+}
+
+#[test]
 fn a_cluster_uses_new_messages_once_all_its_machines_are_upgraded_and_locks_work_all_the_time() {
     let mut world = formed(Knobs { upgrades: true, ..Knobs::calm(7, 4) });
     let agreed = |world: &World| world.hosts.iter().map(|host| host.node.as_ref().unwrap().release()).max().unwrap();

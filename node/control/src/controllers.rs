@@ -5,8 +5,8 @@
 
 use skein_crdt_state::{Edit, NameKey, ObjectKey, Store};
 use skein_gossip::Instant;
-use skein_model::lease;
 use skein_model::objects::partition::PartitionPolicy;
+use skein_model::release::Feature;
 use skein_model::status::Event;
 
 use crate::view::{LOST_AFTER, View, WorkloadView};
@@ -151,8 +151,8 @@ pub fn roll_back(view: &View, store: &Store, notes: &mut ControllerState, plan: 
 /// running ones.
 fn is_planned(view: &View, workload: &WorkloadView) -> bool {
     let needs_leases = workload.spec.partition() == PartitionPolicy::Quorum && !workload.spec.is_terminating();
-    workload.kind.since <= view.release.number
-        && (!needs_leases || (view.quorate && view.release.number >= lease::SINCE))
+    view.release.has(workload.kind.feature)
+        && (!needs_leases || (view.quorate && view.release.has(Feature::QuorumPolicy)))
 }
 
 /// Plans all workloads.

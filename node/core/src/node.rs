@@ -85,7 +85,7 @@ pub use interface::{Effect, Input, Lane, MAX_CONTROL_BYTES};
 pub use meta::{founding_record, founding_row, is_format_2_row, is_founding_row, read_vote};
 pub use pods::OwnFolder;
 pub(crate) use release::agreed_since_ms;
-pub(crate) use release::is_before_fourth;
+pub(crate) use release::predates;
 pub use reservation::UNRESERVED;
 pub use start::StartError;
 pub use sync::{Differences, DiskMark};

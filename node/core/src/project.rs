@@ -15,7 +15,7 @@ use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store, StoreChange, WriteId
 use skein_gossip::NodeId;
 use skein_model::custom::is_unsettled;
 use skein_model::objects::quota::Quota;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::rendered::{self, ApiRef, LazyValue, Managers, ProjectedChange, Rendered};
 use skein_netplan::endpoints::NameIn;
 
@@ -46,7 +46,7 @@ mod tests;
 
 use facts::Facts;
 
-use crate::node::{agreed_since_ms, is_before_fourth};
+use crate::node::{agreed_since_ms, predates};
 
 pub use network::Seen;
 pub(crate) use stored::given_uid;
@@ -356,7 +356,7 @@ impl Projection {
         self.put_beside(unit.clone(), conflict::events(sources, key), vec![name.clone()], before);
         let value = LazyValue::deferred(sources.store, object, stored::plain);
         // Only the stamps of earlier releases need the value.
-        let stamp = if is_before_fourth(sources.store, newest_ms) {
+        let stamp = if predates(sources.store, Feature::RisingVersions, newest_ms) {
             rendered::stamp(newest_ms, &value.load())
         } else {
             rendered::stored_stamp(object)
@@ -394,7 +394,7 @@ impl Projection {
         let since_ms = OnceCell::new();
         let is_new = |stored: &&Arc<ObjectState>| {
             since_ms
-                .get_or_init(|| agreed_since_ms(store, FOURTH_RELEASE))
+                .get_or_init(|| agreed_since_ms(store, Feature::RisingVersions))
                 .is_some_and(|ms| stored.newest().millis() >= ms)
         };
         // A Service's slices come and go as its endpoints do. One that returns must not have the version that it had before.

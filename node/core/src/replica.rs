@@ -58,7 +58,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) has_bad_disk: &'a dyn Fn(&NodeId) -> bool,
     /// Whether this node's data directory is known to have gone back in time.
     pub(crate) is_distrusted: bool,
-    pub(crate) is_of_fourth_release: bool,
+    /// Whether all nodes understand a record's lineage, use and salvage.
+    pub(crate) has_salvage: bool,
 }
 
 /// A record for the majority to decide, and what this node does once it has.

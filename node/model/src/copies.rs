@@ -39,9 +39,6 @@ pub use report::{REPORT_SECTION, Report};
 pub use volume::{Note, has_copied_claims, note_copied_claims};
 pub use volume::{Source, Volume};
 
-/// The release from which nodes understand replicated volumes.
-pub const SINCE: u32 = 2;
-
 /// The replicated volumes of a cluster, by the key of their claim or snapshot.
 pub type Volumes = BTreeMap<ObjectKey, Volume>;
 

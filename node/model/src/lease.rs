@@ -31,8 +31,6 @@ mod tests;
 pub use grantor::Grantor;
 pub use holder::Holder;
 
-/// The release from which nodes understand leases.
-pub const SINCE: u32 = 2;
 /// How long a lease lasts from when its request was sent, by the holder's clock.
 pub const DURATION: Duration = Duration::from_secs(10);
 /// How long after a request the leader grants the lease to no other pod: [`DURATION`], the time to kill, and the drift of clocks.

@@ -14,6 +14,7 @@ use skein_gossip::{Instant, NodeId};
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::owner::OWNERS_LEAF;
 use skein_model::objects::terminating::DeletionStep;
+use skein_model::release::Feature;
 use skein_model::rendered::controller;
 use skein_model::slot::{Displaced, Placement, Value, place};
 use skein_model::status::Event;
@@ -179,7 +180,7 @@ impl<'v> PlanBuilder<'v> {
 
     /// Emits an event if a starting workload was stored before the cluster supported its kind.
     pub(super) fn begins(&mut self, workload: &ObjectKey, born: Hlc) {
-        if born.millis() < self.view.release.since_ms {
+        if born.millis() < self.view.release.since_ms(Feature::WorkloadKinds) {
             let message = "it was stored before this cluster could run its kind, and is run from now on".to_owned();
             self.event(workload, false, "Started", message, "skein");
         }

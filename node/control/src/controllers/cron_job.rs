@@ -10,6 +10,7 @@ use skein_model::objects::job::JobSpec;
 use skein_model::objects::schedule::ScheduleError;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::{CRON_JOB_KIND, JOB_KIND};
+use skein_model::release::Feature;
 use skein_model::rendered::rfc3339;
 
 use super::Step;
@@ -30,7 +31,7 @@ const SCHEDULED_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timest
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: CRON_JOB_KIND,
     set_kind: Some(JOB_KIND),
-    since: 2,
+    feature: Feature::WorkloadKinds,
     controller: SOURCE,
     is_one_at_a_time: false,
     read: |object| Spec::new(CronJobSpec::of(object)),
@@ -133,7 +134,7 @@ fn due(
     if let Some(next_ms) = schedule.next(now_ms) {
         builder.requeue_at_wall_time(next_ms);
     }
-    let after_ms = runs.scheduled_ms.max(spec.since_ms).max(view.release.since_ms);
+    let after_ms = runs.scheduled_ms.max(spec.since_ms).max(view.release.since_ms(Feature::WorkloadKinds));
     let due_ms = schedule.latest(after_ms, now_ms);
     let is_late = |due_ms: u64| spec.starting_deadline_ms.is_some_and(|ms| now_ms > due_ms.saturating_add(ms));
     if let Some(due_ms) = due_ms.filter(|due_ms| is_late(*due_ms)) {

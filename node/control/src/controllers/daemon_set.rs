@@ -13,7 +13,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_model::objects::daemon::{DaemonSetSpec, runs_on};
 use skein_model::objects::spec::Spec;
 use skein_model::objects::{DAEMON_SET_KIND, REVISION_KIND};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::slot::{Placement, SLOT_KIND, place};
 
 use super::Step;
@@ -38,7 +38,7 @@ const QUOTA_RETRY: Duration = Duration::from_secs(5);
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: DAEMON_SET_KIND,
     set_kind: Some(REVISION_KIND),
-    since: 2,
+    feature: Feature::WorkloadKinds,
     controller: "daemonset-controller",
     is_one_at_a_time: false,
     read: |object| Spec::new(DaemonSetSpec::of(object)),
@@ -94,7 +94,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
 
 /// Whether the leader writes the slots of a DaemonSet, since a quota counts them.
 fn is_under_quota(view: &View, workload: &WorkloadView) -> bool {
-    view.release.number >= FOURTH_RELEASE
+    view.release.has(Feature::DaemonSetQuotas)
         && workload.key.namespace().is_some_and(|namespace| view.policies.quotas.contains_key(namespace))
 }
 

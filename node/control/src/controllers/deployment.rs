@@ -13,6 +13,7 @@ use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::{DeploymentSpec, Strategy};
 use skein_model::objects::{DEPLOYMENT_KIND, REPLICA_SET_KIND};
+use skein_model::release::Feature;
 use skein_model::slot::SLOT_KIND;
 
 use super::announced::ReportedConditions;
@@ -35,7 +36,7 @@ const SOURCE: &str = "deployment-controller";
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: DEPLOYMENT_KIND,
     set_kind: Some(REPLICA_SET_KIND),
-    since: 1,
+    feature: Feature::Deployments,
     controller: SOURCE,
     is_one_at_a_time: false,
     read: |object| Spec::new(DeploymentSpec::of(object)),

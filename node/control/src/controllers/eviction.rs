@@ -11,7 +11,7 @@ use skein_crdt_state::Kind;
 use skein_gossip::Instant;
 use skein_model::objects::taint::{DEFAULT_TOLERATION_S, Tolerance, UNREACHABLE, tolerance};
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
-use skein_model::release::{FOURTH_RELEASE, THIRD_RELEASE};
+use skein_model::release::Feature;
 
 use super::builder::PlanBuilder;
 use super::refill::{Condition, evicted_by_taint};
@@ -19,7 +19,7 @@ use crate::view::{LOST_AFTER, NodeView, OwnerlessPodView, View};
 
 pub(super) fn solo_pods(builder: &mut PlanBuilder<'_>) {
     let view = builder.view;
-    let is_new = |born_ms: u64| view.release.number >= THIRD_RELEASE && born_ms >= view.release.third_since_ms;
+    let is_new = |born_ms: u64| view.release.had_at(Feature::TaintEviction, born_ms);
     for solo in view.pods.iter().filter(|solo| is_new(solo.born_ms) && !solo.deletion.is_marked) {
         let running = solo.pod.as_ref().filter(|pod| !pod.has_ended());
         let Some(node) = running.and_then(|pod| view.nodes.get(&pod.node)) else { continue };
@@ -47,7 +47,7 @@ fn evict(builder: &mut PlanBuilder<'_>, solo: &OwnerlessPodView, node: &NodeView
 
 /// When a pod is evicted from its unreachable node; `None`: never.
 pub(super) fn unreachable_until(view: &View, node: &NodeView, solo: &OwnerlessPodView) -> Option<Instant> {
-    if node.alive || view.release.number < FOURTH_RELEASE || solo.born_ms < view.release.fourth_since_ms {
+    if node.alive || !view.release.had_at(Feature::LostNodeEviction, solo.born_ms) {
         return None;
     }
     let seconds = match tolerance(&solo.needs.tolerations, UNREACHABLE, "") {

@@ -8,6 +8,7 @@ use skein_crdt_state::ObjectKey;
 use skein_model::objects::JOB_KIND;
 use skein_model::objects::job::{JobEnd, JobSpec, write_indexes};
 use skein_model::objects::spec::{Spec, WorkloadSpec};
+use skein_model::release::Feature;
 use skein_model::slot::past::{Ended, Meaning};
 
 use super::Step;
@@ -29,7 +30,7 @@ const SOURCE: &str = "job-controller";
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: JOB_KIND,
     set_kind: None,
-    since: 2,
+    feature: Feature::WorkloadKinds,
     controller: SOURCE,
     is_one_at_a_time: false,
     read: |object| Spec::new(JobSpec::of(object)),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skein_gossip::{Instant, NodeId};
 use skein_model::objects::partition::PartitionPolicy;
+use skein_model::release::Feature;
 use skein_model::slot::{Displaced, MOVE_PATIENCE, Placement, place, pod_name};
 
 use super::builder::PlanBuilder;
@@ -13,8 +14,6 @@ use super::{Plan, Step};
 use crate::scheduler::{Ask, Leaving, Room};
 use crate::view::{PodSetView, PodView, SlotView, View, WorkloadView};
 
-/// The first release that distinguishes a move from the replacement of a lost pod.
-const SINCE: u32 = 2;
 /// How long a node must have been ready before pods are moved to it: a laptop that is opened for a moment gets none.
 const STEADY_FOR: Duration = Duration::from_secs(120);
 /// The time between two searches, each of which reads all pods.
@@ -36,7 +35,7 @@ impl Rebalancer {
     /// Adds a move to a plan that has nothing else to write, if one is due.
     pub(super) fn plan(&mut self, view: &View, plan: &mut Plan) {
         let now = view.now.mono;
-        if now < self.search_at || !plan.writes_nothing() || view.release.number < SINCE {
+        if now < self.search_at || !plan.writes_nothing() || !view.release.has(Feature::Rebalancing) {
             return;
         }
         self.search_at = now + SEARCH_EVERY;

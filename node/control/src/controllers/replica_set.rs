@@ -5,6 +5,7 @@ use skein_crdt_state::ObjectKey;
 use skein_model::objects::REPLICA_SET_KIND;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::PodSetSpec;
+use skein_model::release::Feature;
 use skein_model::rendered::{generation, time};
 
 use super::announced::ReportedConditions;
@@ -20,7 +21,7 @@ use crate::view::WorkloadView;
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: REPLICA_SET_KIND,
     set_kind: None,
-    since: 1,
+    feature: Feature::Deployments,
     controller: "replicaset-controller",
     is_one_at_a_time: false,
     read: |object| Spec::new(PodSetSpec::of(object)),

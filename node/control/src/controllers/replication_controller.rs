@@ -3,7 +3,7 @@
 use skein_model::objects::REPLICATION_CONTROLLER_KIND;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::PodSetSpec;
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
@@ -19,7 +19,7 @@ const ONLY_STORED: &str = "it runs no pods, because it was created while not all
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: REPLICATION_CONTROLLER_KIND,
     set_kind: None,
-    since: THIRD_RELEASE,
+    feature: Feature::ReplicationControllers,
     controller: "replication-controller",
     is_one_at_a_time: false,
     read: |object| Spec::new(PodSetSpec::of(object)),
@@ -32,10 +32,11 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
 
 /// Earlier releases stored these with any fields and ran none, and an upgrade must not start what nobody expects.
 fn is_only_stored(view: &View, workload: &WorkloadView) -> bool {
-    let is_old = |spec: &PodSetSpec| spec.born.millis() < view.release.third_since_ms;
+    let is_old = |spec: &PodSetSpec| spec.born.millis() < view.release.since_ms(Feature::ReplicationControllers);
     // One that has pods is run, whatever the clocks say.
     let has_slots = workload.sets.iter().any(|set| !set.slots.is_empty());
-    view.release.number < THIRD_RELEASE || (!has_slots && workload.spec.of_kind::<PodSetSpec>().is_some_and(is_old))
+    !view.release.has(Feature::ReplicationControllers)
+        || (!has_slots && workload.spec.of_kind::<PodSetSpec>().is_some_and(is_old))
 }
 
 fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {

@@ -18,7 +18,7 @@ use skein_crdt_state::{Edit, LeafPath, ObjectKey, ObjectState, Scalar, Store};
 use skein_model::objects::template::{TEMPLATE_HASH_LABEL, is_of_template};
 use skein_model::objects::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 use skein_model::objects::{DAEMON_SET_KIND, JOB_KIND};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::status::{ContainerPhase, ContainerStatus};
 
 use super::builder::{PlanBuilder, set_text};
@@ -50,7 +50,7 @@ pub(crate) fn is_asked_for(workload: &ObjectState) -> bool {
 
 /// Whether a workload is rolled back if its rollout fails. Leaders of earlier releases would not keep the notes up to date.
 pub(super) fn applies(view: &View, workload: &WorkloadView) -> bool {
-    workload.asks_for_rollback && view.release.number >= THIRD_RELEASE
+    workload.asks_for_rollback && view.release.has(Feature::AutomaticRollback)
 }
 
 /// How many old templates a workload keeps: one at least, if it may have to go back to it.

@@ -11,6 +11,7 @@ use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::stateful::StatefulSetSpec;
 use skein_model::objects::{REVISION_KIND, STATEFUL_SET_KIND};
+use skein_model::release::Feature;
 
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
@@ -30,7 +31,7 @@ mod status;
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: STATEFUL_SET_KIND,
     set_kind: Some(REVISION_KIND),
-    since: 2,
+    feature: Feature::WorkloadKinds,
     controller: "statefulset-controller",
     is_one_at_a_time: true,
     read: |object| Spec::new(StatefulSetSpec::of(object)),

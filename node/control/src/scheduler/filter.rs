@@ -4,6 +4,7 @@ use skein_model::devices::Amounts;
 use skein_model::fitness::Fault;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{Effect, Taint};
+use skein_model::release::Feature;
 use skein_values::shares::Protocol;
 
 use super::NodeRoom;
@@ -88,13 +89,13 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     if !room.is_open && !node.is_ready() {
         return Some(Refusal::NotReady);
     }
-    if let Some(feature) = needs.newer_feature.filter(|_| node.is_first_release) {
+    if let Some(feature) = needs.newer_feature.filter(|_| !node.features.has(Feature::Sidecars)) {
         return Some(Refusal::Outdated(feature));
     }
-    if let Some(feature) = needs.engine_option.filter(|_| node.is_before_third) {
+    if let Some(feature) = needs.engine_option.filter(|_| !node.features.has(Feature::EngineOptions)) {
         return Some(Refusal::Outdated(feature));
     }
-    if let Some(feature) = needs.csi_volume.filter(|_| node.is_before_fourth) {
+    if let Some(feature) = needs.csi_volume.filter(|_| !node.features.has(Feature::CsiVolumes)) {
         return Some(Refusal::Outdated(feature));
     }
     if needs.needs_containers && node.capacity.runs_processes() {

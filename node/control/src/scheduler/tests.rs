@@ -10,6 +10,7 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::Taint;
+use skein_model::release::{Feature, Features};
 use skein_model::runtime::Capacity;
 
 use super::{Ask, Room};
@@ -34,9 +35,7 @@ fn node(n: u16) -> NodeView {
         taints: Arc::default(),
         unschedulable: false,
         observes: false,
-        is_first_release: false,
-        is_before_third: false,
-        is_before_fourth: false,
+        features: Features::SUPPORTED,
         offer: Arc::default(),
         is_shutting_down: false,
         lacks_pod_network: false,
@@ -68,7 +67,7 @@ fn view(nodes: impl IntoIterator<Item = NodeView>) -> View {
         cluster: ClusterId([1; 16]),
         me: NodeId([0; 32]),
         quorate: true,
-        release: Release { number: 1, since_ms: 0, third_since_ms: 0, fourth_since_ms: 0 },
+        release: Release::new(1, |_| 0),
         here: nodes.len(),
         seen: nodes.len(),
         nodes,
@@ -384,7 +383,7 @@ fn a_node_gets_no_pod_whose_image_it_cannot_run() {
 
 #[test]
 fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
-    let view = view([NodeView { is_first_release: true, ..node(1) }, node(2)]);
+    let view = view([NodeView { features: Features::before(Feature::Sidecars), ..node(1) }, node(2)]);
     let room = Room::new(&view, Vec::new());
     for (feature, spec) in [
         ("sidecars", json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}]})),
@@ -404,7 +403,7 @@ fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
 
 #[test]
 fn a_node_before_the_third_release_gets_no_pod_whose_annotations_it_would_ignore() {
-    let view = view([NodeView { is_before_third: true, ..node(1) }, node(2)]);
+    let view = view([NodeView { features: Features::before(Feature::EngineOptions), ..node(1) }, node(2)]);
     let pod = json!({"metadata": {"annotations": {"skein.dev/engine": "{}"}}, "spec": {"containers": [{"name": "a"}]}});
     let explanation = Room::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
     assert!(explanation.contains("[n1: its release of skein has no skein.dev/engine; upgrade it]"), "{explanation}");
@@ -413,7 +412,11 @@ fn a_node_before_the_third_release_gets_no_pod_whose_annotations_it_would_ignore
 #[test]
 fn a_share_is_not_given_to_an_earlier_release_nor_to_a_node_that_cannot_mount_it() {
     let labels = Arc::new([("skein.dev/smb".to_owned(), "false".to_owned())].into());
-    let view = view([NodeView { is_before_fourth: true, ..node(1) }, NodeView { labels, ..node(2) }, node(3)]);
+    let view = view([
+        NodeView { features: Features::before(Feature::CsiVolumes), ..node(1) },
+        NodeView { labels, ..node(2) },
+        node(3),
+    ]);
     let csi = json!({"driver": "smb.csi.k8s.io", "volumeAttributes": {"source": "//nas/films"}});
     let explanation = Room::new(&view, Vec::new()).explain(&pod(json!({"volumes": [{"name": "v", "csi": csi}]})), 0);
     for phrase in ["1/3 nodes", "n1: its release of skein has no csi volumes", "n2: it cannot mount SMB"] {

@@ -10,7 +10,7 @@ use skein_model::fitness::{Failure, Fault, Fitness, Part};
 use skein_model::objects::needs::text_map;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
-use skein_model::release::{FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE};
+use skein_model::release::{Feature, Features};
 use skein_model::sites::{MAIN_SITE, ROAMS_LABEL, SITE_LABEL};
 use skein_model::slot::Bids;
 use skein_model::status::{Bid, storage_of};
@@ -104,7 +104,7 @@ pub(super) fn views(
         view.place.is_unsure = component.unsure_of_site.contains(id);
         let unwitnessed = component.unwitnessed.get(id).filter(|_| view.lost);
         view.place.silent_since = unwitnessed.map(|since| last_contact.max(*since));
-        if component.release.number < THIRD_RELEASE {
+        if !component.release.has(Feature::Sites) {
             view.place = Place::default();
         }
         view.used = cache.used.get(id).cloned().unwrap_or_default();
@@ -175,9 +175,7 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         taints: cache.taints(id, &spec.taints, now.mono),
         unschedulable: spec.unschedulable,
         observes: store.members().is_observer(&id),
-        is_first_release: status.as_ref().is_some_and(|status| status.speaks < SECOND_RELEASE),
-        is_before_third: status.as_ref().is_some_and(|status| status.speaks < THIRD_RELEASE),
-        is_before_fourth: status.as_ref().is_some_and(|status| status.speaks < FOURTH_RELEASE),
+        features: status.as_ref().map_or(Features::SUPPORTED, |status| Features::of(status.speaks)),
         lacks_pod_network: status.as_ref().is_some_and(|status| !status.network.lacks.is_empty()),
         is_shutting_down: status.as_ref().is_some_and(|status| status.is_shutting_down),
         images: Images::of(&capacity.images),

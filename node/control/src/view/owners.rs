@@ -25,7 +25,7 @@ use skein_model::objects::terminating::{
     is_in_foreground_deletion,
 };
 use skein_model::objects::{ROOT_CA_NAME, account};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::SLOT_KIND;
 use skein_model::terminating_pod;
@@ -253,7 +253,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
     if !cache.dependents.owners.is_empty() {
         by_owners(store, cache, view, &mut unblocked, &mut found);
     }
-    if view.release.number >= THIRD_RELEASE {
+    if view.release.has(Feature::WaitingDeletions) {
         finish_marked(store, &cache.dependents, view.now.wall_ms, &mut found);
     }
     let mut finished: Vec<(&ObjectKey, &str)> = unblocked.iter().map(|key| (key, FOREGROUND)).collect();
@@ -308,7 +308,7 @@ fn deletion(object: &ObjectState, view: &View) -> DeletionStep {
         DEFINITION_KIND => Some(CLEANUP),
         _ => None,
     };
-    Deletion::of(object).request(protection.filter(|_| view.release.number >= THIRD_RELEASE), view.now.wall_ms)
+    Deletion::of(object).request(protection.filter(|_| view.release.has(Feature::WaitingDeletions)), view.now.wall_ms)
 }
 
 /// Finds the objects that have lost owners. Takes the owners that still have a blocking dependent out of `unblocked`.
@@ -373,7 +373,7 @@ fn by_owners(
 
 /// Earlier releases collected nothing outside namespaces, and an upgrade must not delete what they kept.
 fn is_collected(object: &ObjectState, view: &View) -> bool {
-    let is_new = view.release.number >= THIRD_RELEASE && object.born().millis() >= view.release.third_since_ms;
+    let is_new = view.release.had_at(Feature::ClusterOwners, object.born().millis());
     let is_immortal =
         object.key().kind().as_str() == NAMESPACE_KIND && kind::IMMORTAL_NAMESPACES.contains(&object.key().name());
     object.key().owner().is_some() || (is_new && !is_immortal)

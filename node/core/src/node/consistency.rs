@@ -8,7 +8,7 @@ use skein_gossip::{Instant, NodeId, Now};
 use skein_model::consistency::{ANNOTATION, AccountConsistency, Consistency, LOCAL, MAJORITY, RECORD_KIND};
 use skein_model::objects::account::{self, ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use skein_model::objects::{NAMESPACE_KIND, POD_KIND};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 use skein_model::slot::WORKLOAD_DEPTH;
 
@@ -69,7 +69,7 @@ impl Node {
     /// An account's consistency, and the write that would make it strict. `None`: there is no such account, or no such feature yet.
     fn consistency_of(&self, namespace: &str, name: &str) -> Option<(Consistency, Option<WriteOp>)> {
         let namespace = self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
-        let namespace = namespace.filter(|_| self.is_of_fourth_release())?;
+        let namespace = namespace.filter(|_| self.can_use(Feature::StrictAccounts))?;
         let child = |kind: &str| {
             self.store.object(&self.store.current_incarnation(&namespace.name_of_child(&Kind::new(kind), name))?)
         };
@@ -86,7 +86,8 @@ impl Node {
         let uid = Scalar::str(&origin.key().uid(&self.config.cluster).to_string());
         let op = match child(RECORD_KIND) {
             Some(record) if record.get(UID_LEAF) == Some(&uid) => {
-                let is_old = origin.born().millis() + FOUNDING_MS < self.release_since_ms(FOURTH_RELEASE);
+                let is_old =
+                    origin.born().millis() + FOUNDING_MS < self.release_since_ms(Feature::StrictAccounts.since());
                 return Some((if is_old { Consistency::StrictWrites } else { Consistency::Strict }, None));
             }
             Some(record) => {

@@ -14,6 +14,7 @@ use skein_model::objects::persistent_volume::VolumeSource;
 use skein_model::objects::pod::volume::HostPath;
 use skein_model::objects::source::SourceData;
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, mount_folder};
+use skein_model::release::Feature;
 use skein_model::request::{LeaveError, RequestId, WriteOp, WriteRequest};
 use skein_model::status::NodeStatus;
 
@@ -160,7 +161,7 @@ impl Node {
         self.copies.is_disk_full = services.any(|serving| serving.is_disk_full);
         self.copies.failing = failing;
         self.copies.failed = failed;
-        if self.catch_up.done && !self.departure.has_left() && self.release() >= copies::SINCE {
+        if self.catch_up.done && !self.departure.has_left() && self.features().has(Feature::ReplicatedVolumes) {
             self.publish(now, REPORT_SECTION, &Report::encode(&inventory, &unmounted));
         }
         // The records that it has from its own disk may not call it whole where the latest do.
@@ -219,7 +220,7 @@ impl Node {
                 is_unfit: &|node| is_unfit_for(&self.store, node, key),
                 has_bad_disk: &|node| Fitness::of(&self.store, node).failure_of(Part::VolumeDisk).is_some(),
                 is_distrusted: self.distrusts_copies(),
-                is_of_fourth_release: self.is_of_fourth_release(),
+                has_salvage: self.can_use(Feature::Salvage),
             };
             if let Some(proposal) = local.replica.step(&facts, &mut self.rng) {
                 let request = request(volume, &proposal);

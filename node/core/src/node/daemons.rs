@@ -48,7 +48,7 @@ impl Node {
             labels: &labels,
             taints: &taints,
             wall_ms: now.wall_ms,
-            release: self.release(),
+            features: self.features(),
         };
         let (mut steps, mut next_ms) = (Vec::new(), None);
         for workload in self.store.live(&kind) {

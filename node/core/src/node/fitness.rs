@@ -10,7 +10,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, Now};
 use skein_model::fitness::{Failure, Fault, Findings, Fitness, MAX_VOLUMES, Part, REPORT_SECTION, Scarcity};
 use skein_model::objects::priority::{PRIORITY_CLASS_KIND, PriorityClasses};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::runtime::ContainerRef;
 
 use super::{Node, Wait};
@@ -96,12 +96,7 @@ impl Node {
     }
 
     fn reports_fitness(&self) -> bool {
-        self.is_of_fourth_release() && !injected::is(Bug::UnfitNodeIsSilent)
-    }
-
-    /// Whether this node and all others understand what the fourth release has brought.
-    pub(super) fn is_of_fourth_release(&self) -> bool {
-        self.config.speaks >= FOURTH_RELEASE && self.release() >= FOURTH_RELEASE
+        self.can_use(Feature::Fitness) && !injected::is(Bug::UnfitNodeIsSilent)
     }
 
     /// The findings that count now. Sets the timer for the next that will.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use skein_crdt_state::{Hlc, Kind};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND, is_served};
 
@@ -26,20 +26,15 @@ impl Node {
         dated
     }
 
-    /// The Ingresses that were last written before all nodes had the third release.
+    /// The Ingresses that were last written before all nodes acted on annotations.
     #[must_use]
     pub fn unchanged_ingresses(&self) -> BTreeSet<NameIn> {
-        self.written_before_third_release(INGRESS_KIND)
+        self.written_before(Feature::IngressAnnotations, INGRESS_KIND)
     }
 
-    /// Since when all nodes have the third release, in Unix milliseconds.
-    #[must_use]
-    pub fn third_release_ms(&self) -> u64 {
-        if self.release() < THIRD_RELEASE { u64::MAX } else { self.release_since_ms(THIRD_RELEASE) }
-    }
-
-    pub(super) fn written_before_third_release(&self, kind: &str) -> BTreeSet<NameIn> {
-        let (kind, since_ms) = (Kind::new(kind), self.third_release_ms());
+    pub(super) fn written_before(&self, feature: Feature, kind: &str) -> BTreeSet<NameIn> {
+        let kind = Kind::new(kind);
+        let since_ms = self.feature_since_ms(feature);
         let unchanged = self.projection().list(&kind, None).filter_map(|(object, shown)| {
             let written = self.store().object(shown.key.as_ref()?)?.newest();
             (written.millis() < since_ms).then(|| (object.namespace.clone(), object.name.clone()))

@@ -11,7 +11,6 @@ use skein_control::view::{Component, Release, View};
 use skein_crdt_state::{Envelope, Kind, ObjectKey};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::objects::autoscaler::{AUTOSCALER_KIND, AUTOSCALING};
-use skein_model::release::{FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE};
 use skein_model::slot::{self, PLACEMENT_LEAF, SLOT_KIND, pod_name, pod_uid};
 use skein_model::status::{Event, Uses};
 
@@ -49,12 +48,7 @@ impl Node {
             last_contact,
             seen_24h: members.active().iter().copied().filter(expected).collect(),
             quorate: self.leadership().quorate,
-            release: Release {
-                number: self.release(),
-                since_ms: self.release_since_ms(SECOND_RELEASE),
-                third_since_ms: self.release_since_ms(THIRD_RELEASE),
-                fourth_since_ms: self.release_since_ms(FOURTH_RELEASE),
-            },
+            release: Release::new(self.release(), |release| self.release_since_ms(release)),
         }
     }
 

@@ -18,6 +18,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::custom::is_custom;
 use skein_model::objects::NODE_KIND;
+use skein_model::release::Feature;
 use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::network::PodNetwork;
@@ -39,8 +40,6 @@ use skein_values::kind::EVENT_KIND;
 
 use super::{Node, Wait};
 
-/// From this release on nodes share a pod network.
-const SHARED: u32 = 2;
 /// How soon after a change the plan is made, so that changes that come together make one.
 const PLAN_AFTER: Duration = Duration::from_millis(20);
 /// How long a starting node waits for peers' status before planning without it.
@@ -278,7 +277,7 @@ impl Node {
 
     /// Reports network status, once all members support it.
     fn publish_network(&mut self, now: Now, subnet: Option<&Ipv4Net>) {
-        if self.config.speaks < SHARED || self.release() < SHARED {
+        if !self.can_use(Feature::PodNetwork) {
             return;
         }
         let reported = match &self.network.host {

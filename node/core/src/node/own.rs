@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_gossip::{NodeId, Now};
 use skein_model::objects::POD_KIND;
-use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
+use skein_model::release::Feature;
 use skein_model::slot;
 use skein_model::status::{ARCHITECTURES, Bid, CHECKUP, Event, IMAGES, MAX_EVENTS, NodeStatus, STORAGE};
 use skein_values::time::human_duration;
@@ -31,13 +31,14 @@ impl Node {
 
     /// Reports this node's images, see [`IMAGES`] and [`ARCHITECTURES`]. `false`: it is too early.
     pub fn report_images(&mut self, now: Now, images: &[u8], architectures: &[u8]) -> bool {
-        self.release() >= THIRD_RELEASE
+        self.features().has(Feature::SharedImages)
             && self.report_for_daemon(now, IMAGES, images)
             && self.report_for_daemon(now, ARCHITECTURES, architectures)
     }
 
     fn report_for_daemon(&mut self, now: Now, section: &str, body: &[u8]) -> bool {
-        let may_publish = self.catch_up.done && !self.departure.has_left() && self.release() >= SECOND_RELEASE;
+        let may_publish =
+            self.catch_up.done && !self.departure.has_left() && self.features().has(Feature::DaemonReports);
         if may_publish {
             self.publish(now, section, body);
             self.settle(now);

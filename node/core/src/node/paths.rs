@@ -9,7 +9,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::membership::DIALS_PER_TICK;
 use skein_gossip::{NodeId, Now};
 use skein_model::paths::{self, FarLink, Link, MAX_REPORTED, PATHS, Paths, Route, TunnelPath};
-use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
+use skein_model::release::{Feature, Features};
 
 use super::{Effect, Node, Wait};
 
@@ -129,7 +129,8 @@ impl Node {
 
     /// Reports the far links, and updates what depends on links or on the members' reports.
     pub(super) fn report_paths(&mut self, now: Now) {
-        let is_understood = self.config.speaks >= THIRD_RELEASE && self.release() >= SECOND_RELEASE;
+        let is_understood =
+            Features::of(self.config.speaks).has(Feature::SitePaths) && self.features().has(Feature::DaemonReports);
         if !is_understood || self.departure.has_left() {
             return;
         }

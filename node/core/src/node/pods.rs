@@ -18,12 +18,13 @@ use skein_model::objects::pod::{EphemeralContainer, PodSpecError, PodTemplateSpe
 use skein_model::objects::source::{SourceData, SourceKind, SourceName, Sources};
 use skein_model::objects::volume_claim::VOLUME_KIND;
 use skein_model::objects::{DAEMON_SET_KIND, NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME, STATEFUL_SET_KIND};
+use skein_model::release::Feature;
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::{self, SLOT_KIND, Value, WORKLOAD_DEPTH, own, pod_uid};
 use skein_model::status::{Phase, PodStatus};
 
+use super::Node;
 use super::start::has_api;
-use super::{Node, is_before_fourth};
 use crate::project::given_uid;
 
 mod identity;
@@ -418,7 +419,7 @@ impl Node {
         let mut metadata =
             serde_json::Map::from_iter([("labels".into(), json!(labels)), ("annotations".into(), json!(annotations))]);
         let uid = pod_uid(&self.config.cluster, slot.key(), &write);
-        own::overlay(&self.store, slot, (&uid, is_before_fourth(&self.store, placed_ms)), &mut metadata);
+        own::overlay(&self.store, slot, (&uid, self.predates(Feature::PodMetadata, placed_ms)), &mut metadata);
         let [labels, annotations] = own::MAPS.map(|field| text_map(metadata.get(field)));
         Arc::new(Arc::unwrap_or_clone(template).with(labels, annotations))
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use skein_crdt_state::Scalar;
 use skein_gossip::NodeId;
 use skein_model::paths::{Link, Route};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 use skein_netplan::public::{LABEL_LEAF, Offer, is_global};
 
@@ -44,7 +44,7 @@ impl Node {
         // A slow link without NAT makes a site only after ten seconds.
         let mut links = self.peers.linked.iter().filter_map(|peer| self.link(peer)).peekable();
         let has_no_neighbour = links.peek().is_some() && !links.any(Link::is_near);
-        let is_early = self.release() < THIRD_RELEASE && !self.joined_earlier;
+        let is_early = !self.features().has(Feature::PublicGuard) && !self.joined_earlier;
         self.sites.are_several()
             || has_no_neighbour
             || self.peers.linked.iter().any(is_far)

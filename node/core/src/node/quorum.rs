@@ -7,7 +7,7 @@ use skein_crdt_state::{NameKey, ObjectKey, Store};
 use skein_election::Election;
 use skein_gossip::NodeId;
 use skein_model::custom;
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::{Feature, Features};
 use skein_model::status::NodeStatus;
 
 use super::Peers;
@@ -39,22 +39,22 @@ impl Quorum<'_> {
             .filter(|node| members.is_active(node) && !members.is_observer(node))
             .collect();
         order.sort_by_cached_key(rank);
-        let release = if custom::is_custom(name.kind()) { THIRD_RELEASE } else { 0 };
-        order.into_iter().filter(move |node| self.takes_writes(node, release))
+        let needed = custom::is_custom(name.kind()).then_some(Feature::CustomKinds);
+        order.into_iter().filter(move |node| self.takes_writes(node, needed))
     }
 
-    /// False if the node reports a disk error, or a release before this one.
-    fn takes_writes(self, node: &NodeId, release: u32) -> bool {
+    /// False if the node reports a disk error, or lacks the feature.
+    fn takes_writes(self, node: &NodeId, needed: Option<Feature>) -> bool {
         let report = self.store.report(node, "node");
-        report
-            .and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok())
-            .is_none_or(|status| status.disk.is_empty() && status.speaks >= release)
+        report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok()).is_none_or(|status| {
+            status.disk.is_empty() && needed.is_none_or(|feature| Features::of(status.speaks).has(feature))
+        })
     }
 
-    /// Whether a node reports that it supports a release.
-    pub(super) fn supports(self, node: &NodeId, release: u32) -> bool {
+    /// Whether a node reports that it supports a feature.
+    pub(super) fn supports(self, node: &NodeId, feature: Feature) -> bool {
         let status = || postcard::from_bytes::<NodeStatus>(&self.store.report(node, "node")?.body).ok();
-        *node == self.me || status().is_some_and(|status| status.speaks >= release)
+        *node == self.me || status().is_some_and(|status| Features::of(status.speaks).has(feature))
     }
 
     /// Whether these voters and this node are a majority. A node that may have forgotten what it knew of the object does not count.

@@ -12,7 +12,7 @@
 
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar, Store};
 use skein_gossip::{NodeId, Now};
-use skein_model::release::{FOURTH_RELEASE, Feature, Features, SECOND_RELEASE};
+use skein_model::release::{Feature, Features};
 use skein_model::state_limit::{StateSize, default_limit};
 use skein_model::status::{Event, NodeStatus};
 
@@ -20,15 +20,11 @@ use super::Node;
 
 /// The first release, which reports no number.
 const FIRST: u32 = 1;
-/// From here on a Lease is its last decision, not a history.
-const SNAPSHOTS: u32 = 2;
-/// From here on nodes write checkpoints, floors and batches.
-const FORMAT_2: u32 = 2;
 /// The kind and name of the singleton that holds the agreed release.
 pub(super) const KIND: &str = "Release.skein.dev";
 const NAME: &str = "cluster";
 const LEAF: &str = "spec.speaks";
-/// How many bytes the state held when the fourth release was agreed.
+/// How many bytes the state held when it got its limit.
 const STATE_BYTES_LEAF: &str = "spec.stateBytes";
 /// How long the others wait for a member that does not come back, in milliseconds. It is told to upgrade if it does.
 const WAITS_MS: u64 = 7 * 24 * 3600 * 1000;
@@ -49,7 +45,17 @@ impl Node {
     /// Whether the cluster lacked a feature at a time in Unix milliseconds, or still does.
     #[must_use]
     pub fn predates(&self, feature: Feature, ms: u64) -> bool {
-        agreed_since_ms(&self.store, feature.since()).is_none_or(|since_ms| ms < since_ms)
+        predates(&self.store, feature, ms)
+    }
+
+    /// Since when the cluster has a feature, in Unix milliseconds; `u64::MAX` while it lacks it.
+    pub(super) fn feature_since_ms(&self, feature: Feature) -> u64 {
+        agreed_since_ms(&self.store, feature).unwrap_or(u64::MAX)
+    }
+
+    /// Whether both the cluster and this node have a feature. A node that was away during an upgrade may lack it.
+    pub(super) fn can_use(&self, feature: Feature) -> bool {
+        can_use(self.config.speaks, &self.store, feature)
     }
 
     /// The state's size and its limit here. `None`: it has no limit yet.
@@ -58,7 +64,7 @@ impl Node {
         let by_default = || {
             let object = self.store.object(&self.store.current_incarnation(&name())?)?;
             let at_upgrade = object.get(STATE_BYTES_LEAF).and_then(Scalar::as_int).unwrap_or(0);
-            (self.release() >= FOURTH_RELEASE).then(|| default_limit(at_upgrade.unsigned_abs()))
+            self.features().has(Feature::StateLimit).then(|| default_limit(at_upgrade.unsigned_abs()))
         };
         Some(StateSize { used: self.store.field_bytes() as u64, limit: self.config.state_limit.or_else(by_default)? })
     }
@@ -78,7 +84,7 @@ impl Node {
 
     /// Whether all members understand checkpoints, floors and batches.
     pub(super) fn writes_format_2(&self) -> bool {
-        self.config.speaks >= FORMAT_2 && self.release() >= FORMAT_2
+        self.can_use(Feature::Compaction)
     }
 
     /// The edit that starts a new cluster at its founder's release.
@@ -103,8 +109,8 @@ impl Node {
     fn raise_release(&mut self, now: Now, to: u32) {
         let note =
             |release: u32| Edit::set(&since_leaf(release), Scalar::Int(self.release_since_ms(release).cast_signed()));
-        let mut edits: Vec<Edit> = (SECOND_RELEASE..=self.release()).map(note).chain([edit(to)]).collect();
-        if self.release() < FOURTH_RELEASE && to >= FOURTH_RELEASE {
+        let mut edits: Vec<Edit> = (FIRST + 1..=self.release()).map(note).chain([edit(to)]).collect();
+        if !self.features().has(Feature::StateLimit) && Features::of(to).has(Feature::StateLimit) {
             edits.push(Edit::set(STATE_BYTES_LEAF, Scalar::Int((self.store.field_bytes() as u64).cast_signed())));
         }
         let key = self.store.next_incarnation(&name());
@@ -155,9 +161,9 @@ impl Node {
     }
 }
 
-/// When a release was agreed, in Unix milliseconds, if it has been.
-pub(crate) fn agreed_since_ms(store: &Store, release: u32) -> Option<u64> {
-    (agreed(store) >= release).then(|| since_ms(store, release))
+/// Since when the cluster has a feature, in Unix milliseconds, if it does.
+pub(crate) fn agreed_since_ms(store: &Store, feature: Feature) -> Option<u64> {
+    Features::of(agreed(store)).has(feature).then(|| since_ms(store, feature.since()))
 }
 
 fn since_ms(store: &Store, release: u32) -> u64 {
@@ -176,19 +182,23 @@ fn agreed(store: &Store) -> u32 {
     values.filter_map(Scalar::as_int).filter_map(|value| u32::try_from(value).ok()).fold(FIRST, u32::max)
 }
 
-/// Whether a time, in Unix milliseconds, lies before the fourth release was agreed.
-pub(crate) fn is_before_fourth(store: &Store, ms: u64) -> bool {
-    agreed_since_ms(store, FOURTH_RELEASE).is_none_or(|since_ms| ms < since_ms)
+/// See [`Node::predates`].
+pub(crate) fn predates(store: &Store, feature: Feature, ms: u64) -> bool {
+    agreed_since_ms(store, feature).is_none_or(|since_ms| ms < since_ms)
 }
 
 /// Whether a decision on a Lease replaces all earlier ones, on a node that supports release `speaks`.
 pub(super) fn writes_snapshots(speaks: u32, store: &Store) -> bool {
-    speaks >= SNAPSHOTS && agreed(store) >= SNAPSHOTS
+    can_use(speaks, store, Feature::LeaseSnapshots)
 }
 
 /// Whether deleted objects are kept. Earlier releases would take the trash's rows for damaged ones.
 pub(super) fn has_trash(speaks: u32, store: &Store) -> bool {
-    speaks.min(agreed(store)) >= skein_model::release::THIRD_RELEASE
+    can_use(speaks, store, Feature::Trash)
+}
+
+fn can_use(speaks: u32, store: &Store, feature: Feature) -> bool {
+    Features::of(speaks.min(agreed(store))).has(feature)
 }
 
 fn name() -> NameKey {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::{NameKey, ObjectKey};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::request::{Durability, RequestId, WriteError, WriteOp, WriteRequest};
 use skein_values::kind::EVENT_KIND;
 
@@ -126,7 +126,7 @@ impl Node {
             || name.kind().as_str() == EVENT_KIND
             || is_always_decided(name.kind())
             || injected::is(Bug::NamesAreNotReserved);
-        (!is_exempt && self.has_state() && self.is_of_fourth_release()).then(|| name.clone())
+        (!is_exempt && self.has_state() && self.can_use(Feature::ReservedNames)).then(|| name.clone())
     }
 
     /// Sends these requests, in one frame for each coordinator. Returns the creates that need not wait any longer.
@@ -137,7 +137,8 @@ impl Node {
             let Some(waiting) = self.reservations.waiting.get(&token) else { continue };
             let key = self.store.next_incarnation(&waiting.name);
             let quorum = Quorum { me: self.me, store: &self.store, peers: &self.peers, election: &self.election };
-            let coordinator = quorum.coordinators(&waiting.name).find(|node| quorum.supports(node, FOURTH_RELEASE));
+            let coordinator =
+                quorum.coordinators(&waiting.name).find(|node| quorum.supports(node, Feature::ReservedNames));
             let deadline = waiting.until.min(waiting.silent_since + SILENCE_TIMEOUT + self.peers.round_trip);
             // Such a create fails by itself, with the right error.
             let fails = self.store.is_live(&key) || self.store.is_over(&key);

@@ -22,7 +22,7 @@ use skein_crdt_state::exchange::{Exchange, Table};
 use skein_election::{self as election, SetVersion};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::{Feature, Features};
 use skein_values::lineage::{Lineage, Position};
 
 use super::{Effect, Frame, Node, Wait, meta};
@@ -116,7 +116,7 @@ impl Node {
     /// Makes the next batch a step, if it has anything in it, and adds the peers' steps. Those alone are no step, or two nodes would keep
     /// each other writing.
     pub(super) fn number_batch(&mut self) {
-        let is_step = self.outbox.has_waiting() && self.is_of_fourth_release();
+        let is_step = self.outbox.has_waiting() && self.can_use(Feature::RollbackWitnesses);
         let Rollback { steps, run, written, unsaved, seen, is_save_due, .. } = &mut self.rollback;
         if is_step {
             steps.lineage.advance(*run);
@@ -158,7 +158,9 @@ impl Node {
     }
 
     fn send_step(&mut self, peer: NodeId, wants_witness: bool) {
-        if self.rollback.seen.contains_key(&peer) || self.understood_by(&peer) >= FOURTH_RELEASE {
+        if self.rollback.seen.contains_key(&peer)
+            || Features::of(self.understood_by(&peer)).has(Feature::RollbackWitnesses)
+        {
             let step = Step { disk: self.rollback.steps.disk, position: self.rollback.on_disk };
             self.send(peer, &Frame::Step { step, wants_witness }, None);
         }
@@ -169,7 +171,7 @@ impl Node {
         if self.rollback.seen.contains_key(&peer) {
             self.send_witness(peer);
         }
-        if self.is_of_fourth_release() && self.rollback.on_disk.index > 0 {
+        if self.can_use(Feature::RollbackWitnesses) && self.rollback.on_disk.index > 0 {
             self.tell_steps_soon(now);
         }
     }

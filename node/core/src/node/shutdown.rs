@@ -16,7 +16,7 @@
 use skein_agent as agent;
 use skein_election as election;
 use skein_gossip::{NodeId, Now};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 
 use super::Node;
@@ -46,7 +46,7 @@ impl Node {
         self.stopping.get_or_insert_default().with_machine |= with_machine;
         if with_machine {
             self.agent.handle(now, agent::Input::ShutDown);
-            self.status.is_shutting_down = self.release() >= THIRD_RELEASE;
+            self.status.is_shutting_down = self.features().has(Feature::ShutdownHandover);
             self.publish_status(now);
         }
     }

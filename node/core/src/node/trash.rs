@@ -11,7 +11,7 @@ use skein_gossip::{Instant, NodeId, Now};
 use skein_history::trash::{DAY_MS, EMPTIED_KEY, EMPTIED_NAME, TABLE};
 use skein_history::{Snapshot, Time, Trash};
 use skein_model::objects::NAMESPACE_KIND;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_values::kind::SYSTEM_NAMESPACE;
 
 use super::release::has_trash;
@@ -72,7 +72,8 @@ impl Node {
         let system = ObjectKey::root(&Kind::new(NAMESPACE_KIND), SYSTEM_NAMESPACE, 1);
         let key = self.store.current_incarnation(&system.name_of_child(&Kind::new("ConfigMap"), EMPTIED_NAME))?;
         let line = self.store.object(&key)?.get(&format!("data.{EMPTIED_KEY}"))?.as_str()?;
-        Emptying::parse(line).filter(|emptying| !emptying.needs_clocks() || self.release() < FOURTH_RELEASE)
+        Emptying::parse(line)
+            .filter(|emptying| !emptying.needs_clocks() || !self.features().has(Feature::ClocklessEmptying))
     }
 
     fn trash_time(&self, now: Now) -> Time {
@@ -89,7 +90,7 @@ impl Node {
     pub(super) fn fill_trash(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
         let removed = self.store.drain_removed();
         let mut replaced = self.store.drain_replaced();
-        if !replaced.is_empty() && self.release() < FOURTH_RELEASE {
+        if !replaced.is_empty() && !self.features().has(Feature::ReplacedSecrets) {
             replaced.clear();
         }
         let is_emptied =

@@ -12,7 +12,7 @@ use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::needs::text_map;
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_netplan::address::API_SERVICE;
 use skein_netplan::endpoints::{Endpoints, NameIn, PodFacts};
 use skein_netplan::ingress;
@@ -140,7 +140,9 @@ fn spec_of(store: &Store, shown: &Rendered) -> ServiceSpec {
 fn is_left_to_class(store: &Store, service: Option<&ObjectKey>) -> bool {
     let class = service.and_then(|key| store.object(key)?.leaf("spec.loadBalancerClass"));
     let class = class.filter(|class| class.value.as_str().is_some_and(|name| !name.is_empty()));
-    class.is_some_and(|class| agreed_since_ms(store, FOURTH_RELEASE).is_some_and(|ms| class.stamp.millis() >= ms))
+    class.is_some_and(|class| {
+        agreed_since_ms(store, Feature::LoadBalancerClass).is_some_and(|ms| class.stamp.millis() >= ms)
+    })
 }
 
 impl Projection {

@@ -11,6 +11,7 @@ use skein_model::ephemeral;
 use skein_model::objects::account;
 use skein_model::objects::admitted;
 use skein_model::objects::pod::readiness;
+use skein_model::release::Feature;
 use skein_model::rendered::{controller, time};
 use skein_model::request::grace;
 use skein_model::slot::past::Past;
@@ -23,7 +24,7 @@ use super::pod_status::{self, StatusContext};
 use super::trouble::{Trouble, Wanted};
 use super::workload::{Outcome, Summary};
 use super::{ApiRef, Made, PodLocation, Sources, Unit};
-use crate::node::is_before_fourth;
+use crate::node::predates;
 
 /// Kubernetes' default for `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_S: u64 = 30;
@@ -329,7 +330,12 @@ impl Facts {
             metadata.insert("ownerReferences".into(), json!([controller(&owner, &cluster)]));
         }
         if let Some(object) = live.filter(|object| !is_solo(slot) && own::has_any(object)) {
-            own::overlay(sources.store, object, (uid, is_before_fourth(sources.store, created_ms)), &mut metadata);
+            own::overlay(
+                sources.store,
+                object,
+                (uid, predates(sources.store, Feature::PodMetadata, created_ms)),
+                &mut metadata,
+            );
         }
         (metadata, spec)
     }

@@ -37,7 +37,7 @@ pub(super) fn step(
         return Some(Proposal { record: record.next(), then: Then::Order(Order::Keep) });
     }
     service.bytes = facts.volume.bytes;
-    let is_salvaging = facts.is_of_fourth_release && facts.volume.awaits_salvage();
+    let is_salvaging = facts.has_salvage && facts.volume.awaits_salvage();
     service.salvage = if is_salvaging { facts.volume.salvage.clone() } else { String::new() };
     service.check.clone_from(&facts.volume.check);
     service.copies = record.members.iter().chain(service.required.keys()).copied().collect();
@@ -88,7 +88,7 @@ pub(super) fn step(
 fn note_copy(record: &mut Record, facts: &Facts<'_>, serving: &Serving) {
     let observed = facts.observed;
     record.bytes = record.bytes.max(observed.bytes);
-    if !facts.is_of_fourth_release {
+    if !facts.has_salvage {
         return;
     }
     record.lineage.clone_from(&observed.lineage);

@@ -86,7 +86,7 @@ impl Scene {
             is_unfit: &|node| unfit.contains(node),
             has_bad_disk: &|node| unfit.contains(node),
             is_distrusted: *is_distrusted,
-            is_of_fourth_release: false,
+            has_salvage: false,
         };
         replica.step(&facts, rng).map(|proposal| proposal.record)
     }

@@ -87,9 +87,9 @@ pub struct PodNeeds {
     pub never_preempts: bool,
     /// The name of a feature it uses that first-release nodes lack.
     pub newer_feature: Option<&'static str>,
-    /// The same for the second release. Only [`PodNeeds::of_pod`] fills this in.
+    /// The same for engine options and the start order. Only [`PodNeeds::of_pod`] fills this in.
     pub engine_option: Option<&'static str>,
-    /// The same for the third release.
+    /// The same for `csi` volumes.
     pub csi_volume: Option<&'static str>,
     /// How the shares among its own volumes are reached.
     pub shares: BTreeSet<Protocol>,

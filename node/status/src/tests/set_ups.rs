@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::NOW_MS;
 use crate::{About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, Facts, FailingTarget, Fill, Leader, Status};
 
-const PAGE: &str = include_str!("../../../../../docs/operate/troubleshooting.md");
+const PAGE: &str = include_str!("../../../../docs/operate/troubleshooting.md");
 const HOUR_MS: u64 = 3_600_000;
 const CLAIM: &str = "PersistentVolumeClaim";
 

@@ -10,6 +10,7 @@ use skein_model::objects::admitted;
 use skein_model::objects::autoscaler::{AUTOSCALER_KIND, Autoscaler};
 use skein_model::objects::needs::{is_sidecar, requests};
 use skein_model::objects::{DEPLOYMENT_KIND, REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND, STATEFUL_SET_KIND};
+use skein_model::release::Feature;
 use skein_model::status::Event;
 
 use super::{Pod, Requests, ScalingHistory, Uses, decide};
@@ -18,8 +19,6 @@ use crate::view::{PodView, View, WorkloadView};
 
 /// The scalable kinds.
 const SCALED: [&str; 4] = [DEPLOYMENT_KIND, REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND, STATEFUL_SET_KIND];
-/// The first release that supports autoscaling.
-const SINCE: u32 = 2;
 /// Maximum bytes of all autoscaler statuses, since they share one report. Further autoscalers work but show no status.
 const MAX_STATUS_BYTES: usize = 48 * 1024;
 const SOURCE: &str = "horizontal-pod-autoscaler";
@@ -124,7 +123,7 @@ fn warn_once(view: &View, key: &ObjectKey, known: &mut Known, reason: &str, mess
 /// The autoscalers that are active in this partition.
 fn all<'a>(view: &View, store: &'a Store) -> Vec<&'a Arc<ObjectState>> {
     // A minority partition does not scale, since another may scale the same workloads.
-    let scales = view.has_half() && view.release.number >= SINCE;
+    let scales = view.has_half() && view.release.has(Feature::Autoscaling);
     if scales { store.live(&Kind::new(AUTOSCALER_KIND)).collect() } else { Vec::new() }
 }
 

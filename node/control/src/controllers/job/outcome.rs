@@ -2,7 +2,7 @@
 
 use skein_crdt_state::store::MAX_CLOCK_AHEAD_MS;
 use skein_model::objects::job::{FailureAction, FailureMatch, FailureRule, JobEnd, JobSpec, JobStart};
-use skein_model::release::FOURTH_RELEASE;
+use skein_model::release::Feature;
 use skein_model::slot::past::{Ended, Meaning};
 use skein_model::slot::pod_name;
 use skein_model::status::{ContainerPhase, ContainerStatus, Phase, PodStatus};
@@ -131,7 +131,9 @@ pub(super) fn end(builder: &mut PlanBuilder<'_>, job: Job<'_>, tally: &Tally) ->
 fn start_ms(builder: &mut PlanBuilder<'_>, job: Job<'_>) -> u64 {
     let view = builder.view;
     let spec = job.spec;
-    if view.release.number < FOURTH_RELEASE || spec.start.is_some_and(|start| start.is_confirmed || !view.quorate) {
+    if !view.release.has(Feature::ConfirmedJobStart)
+        || spec.start.is_some_and(|start| start.is_confirmed || !view.quorate)
+    {
         return spec.since_ms;
     }
     let is_fresh = spec.since_ms.abs_diff(view.reference_ms) <= MAX_CLOCK_AHEAD_MS;

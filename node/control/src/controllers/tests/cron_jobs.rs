@@ -151,7 +151,7 @@ fn nothing_is_made_up_for_a_time_before_the_cluster_could_run_it() {
         reconcile(view, &mut ControllerState::default()).items.iter().any(is_job)
     };
     assert!(makes_a_job(&view));
-    view.release.since_ms = view.now.wall_ms;
+    view.release = crate::view::Release::new(view.release.number, |_| view.now.wall_ms);
     assert!(!makes_a_job(&view));
 }
 

@@ -327,7 +327,7 @@ fn a_taint_deletes_pods_without_an_owner_when_their_toleration_ends() {
     let taints = json!([{"key": "a", "effect": "NoExecute"}]);
     world.edit(&node, &[Edit::set("spec.taints", Scalar::Json(taints.to_string().into()))]);
     let mut upgraded = world.view();
-    upgraded.release.third_since_ms = world.now.wall_ms + 1000;
+    upgraded.release = crate::view::Release::new(upgraded.release.number, |_| world.now.wall_ms + 1000);
     assert!(crate::controllers::reconcile(&upgraded, &mut Default::default()).writes_nothing(), "older pods stay");
     for (seconds, left) in [(4, [false, true, true]), (2, [false, false, true])] {
         world.pass(Duration::from_secs(seconds));
@@ -359,7 +359,7 @@ fn only_a_quorate_leader_evicts_a_new_pod_from_a_lost_node_and_by_default_none_w
     let evicts =
         |view: &crate::view::View| !crate::controllers::reconcile(view, &mut Default::default()).writes_nothing();
     let view = crate::view::View { quorate: true, ..world.view() };
-    let upgraded = crate::view::Release { fourth_since_ms: world.now.wall_ms, ..view.release };
+    let upgraded = crate::view::Release::new(view.release.number, |_| world.now.wall_ms);
     assert!(evicts(&view));
     assert!(!evicts(&crate::view::View { quorate: false, ..view.clone() }));
     assert!(!evicts(&crate::view::View { release: upgraded, ..view }));

@@ -29,7 +29,7 @@ fn it_keeps_as_many_pods_as_it_asks_for() {
 fn one_from_before_the_upgrade_starts_nothing_and_says_so() {
     let (mut world, key) = created();
     let mut view = world.view();
-    view.release.third_since_ms = world.now.wall_ms + 1000;
+    view.release = crate::view::Release::new(view.release.number, |_| world.now.wall_ms + 1000);
     assert!(reconcile(&view, &mut ControllerState::default()).writes_nothing());
     assert!(explain_workload(&view, &key).concat().contains("create it again"));
 }

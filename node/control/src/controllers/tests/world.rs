@@ -12,7 +12,7 @@ use skein_crdt_state::{
     members,
 };
 use skein_gossip::{Instant, Keypair, NodeId, Now};
-use skein_model::release::SUPPORTED_RELEASE;
+use skein_model::release::{Features, SUPPORTED_RELEASE};
 use skein_model::runtime::Capacity;
 use skein_model::slot::pod_name;
 use skein_model::status::{Bid, ContainerStatus, Event, NodeStatus, Phase, PodStatus};
@@ -259,7 +259,7 @@ impl World {
             last_contact: self.contact.clone(),
             seen_24h: self.store.members().active().clone(),
             quorate: 2 * self.here.len() >= self.store.members().active().len(),
-            release: Release { number: SUPPORTED_RELEASE, since_ms: 0, third_since_ms: 0, fourth_since_ms: 0 },
+            release: Release::new(SUPPORTED_RELEASE, |_| 0),
         }
     }
 
@@ -410,7 +410,7 @@ impl World {
                 labels: &labels,
                 taints: &[],
                 wall_ms: self.now.wall_ms,
-                release: SUPPORTED_RELEASE,
+                features: Features::SUPPORTED,
             };
             for workload in &workloads {
                 let (steps, _) = own_pod(&self.store, workload, &host, false);

@@ -6,9 +6,10 @@ use std::time::Duration;
 use skein_crdt_state::{NameKey, ObjectKey};
 use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
-use skein_model::copies::{self, Note, Record, Source, Volume, note_copied_claims};
+use skein_model::copies::{Note, Record, Source, Volume, note_copied_claims};
 use skein_model::fitness::Part;
 use skein_model::objects::DAEMON_SET_KIND;
+use skein_model::release::Feature;
 
 use super::Volumes;
 use super::users::User;
@@ -27,7 +28,7 @@ impl<'v> Volumes<'v> {
     /// Notes which claims and workloads are replicated, and where copies should be. Only a majority can act on that.
     pub(super) fn reconcile_copies(&self) -> Vec<Step> {
         let view = self.view;
-        if !view.quorate || view.release.number < copies::SINCE {
+        if !view.quorate || !view.release.has(Feature::ReplicatedVolumes) {
             return Vec::new();
         }
         let note = |key: &ObjectKey, note: Note| Step::Edit { key: key.clone(), edits: vec![note.edit()] };

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde_json::Value;
 use skein_crdt_state::Kind;
 use skein_gossip::{NodeId, Now};
-use skein_model::release::THIRD_RELEASE;
+use skein_model::release::Feature;
 use skein_model::rendered::ApiRef;
 use skein_netplan::arp::ArpState;
 use skein_netplan::endpoints::NameIn;
@@ -43,7 +43,7 @@ impl Node {
 
     pub(super) fn exposure(&self, balancers: &[(NameIn, &ServiceSpec)]) -> Exposure {
         let ports = self.served_ingresses().into_iter().flat_map(|(_, _, ingress)| ports_of_ingress(ingress));
-        let is_early = self.release() < THIRD_RELEASE;
+        let is_early = !self.features().has(Feature::LanAddresses);
         let settings =
             Settings::stored(&self.store).map(|read| if is_early { Err(SettingsError::TooEarly) } else { read });
         Exposure::of(balancers, ports.collect(), settings)
@@ -59,7 +59,7 @@ impl Node {
     }
 
     pub(super) fn older(&self) -> Older {
-        let since_s = self.third_release_ms() / 1000;
+        let since_s = self.feature_since_ms(Feature::LocalhostPorts) / 1000;
         let is_older = |name: &NameIn| {
             let pod = ApiRef { kind: Kind::new(POD_KIND), namespace: name.0.clone(), name: name.1.clone() };
             let created = self.projection.get(&pod).and_then(|pod| pod.value["metadata"]["creationTimestamp"].as_str());
@@ -68,14 +68,14 @@ impl Node {
         let pods = self.agent.attached().filter(|pod| !pod.host_ports.is_empty() && is_older(&pod.name));
         Older {
             host_ports: pods.flat_map(|pod| pod.host_ports).map(|port| (port.protocol, port.port)).collect(),
-            policies: self.written_before_third_release(POLICY_KIND),
+            policies: self.written_before(Feature::ProxyEgress, POLICY_KIND),
         }
     }
 
     /// Not before all nodes know the mark: one that does not would give the Service a port, and take it away at its upgrade.
     pub(super) fn mark_service(&self, name: &NameIn, before: Option<&Value>, service: &mut Value) {
         let is_balancer = |service: &Value| service["spec"]["type"] == "LoadBalancer";
-        if self.release() >= THIRD_RELEASE && (is_balancer(service) || before.is_some_and(is_balancer)) {
+        if self.features().has(Feature::LanAddresses) && (is_balancer(service) || before.is_some_and(is_balancer)) {
             self.exposure(&self.balancers()).mark(name, before, service);
         }
     }
@@ -106,7 +106,7 @@ impl Node {
     pub(super) fn note_exposure(&mut self, now: Now) {
         let balancers = self.balancers();
         // A node that still fetches the state may lack the settings, or a port's owner.
-        if balancers.is_empty() || self.release() < THIRD_RELEASE || !self.has_state() {
+        if balancers.is_empty() || !self.features().has(Feature::LanAddresses) || !self.has_state() {
             return;
         }
         let exposure = self.exposure(&balancers);

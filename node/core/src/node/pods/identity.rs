@@ -16,6 +16,7 @@ use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::Now;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
+use skein_model::release::Feature;
 use skein_model::request::{WriteOp, grace};
 use skein_model::slot::{self, SLOT_KIND, own, pod_name, pod_uid};
 use skein_model::terminating_pod;
@@ -29,7 +30,7 @@ const FENCED_AFTER: Duration = Duration::from_secs(15);
 impl Node {
     /// The writes that free the names of deleted ownerless pods on lost nodes, as a forced deletion does.
     pub(in crate::node) fn free_names(&self, view: &View) -> Vec<Step> {
-        if !view.quorate || !self.is_of_fourth_release() {
+        if !view.quorate || !self.can_use(Feature::LostNodeEviction) {
             return Vec::new();
         }
         let lost =

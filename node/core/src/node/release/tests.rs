@@ -1,7 +1,7 @@
 //! When a cluster agrees on a release.
 #![allow(clippy::unwrap_used)]
 use super::super::fixture::{config, keys, now};
-use skein_model::release::{SUPPORTED_RELEASE, THIRD_RELEASE};
+use skein_model::release::SUPPORTED_RELEASE;
 use skein_netplan::ingress::INGRESS_KIND;
 
 use super::super::{Effect, Input, NodeConfig, founding_row};
@@ -46,7 +46,7 @@ fn an_upgraded_cluster_gets_a_limit_above_what_it_holds() {
     let mut node = founder_of_the_first_release();
     assert_eq!(node.state_size(), None);
     let held = node.store.field_bytes() as i64;
-    node.raise_release(now(1), FOURTH_RELEASE);
+    node.raise_release(now(1), Feature::StateLimit.since());
     let key = node.store.current_incarnation(&name()).unwrap();
     assert_eq!(node.store.object(&key).unwrap().get(STATE_BYTES_LEAF), Some(&Scalar::Int(held)));
     assert_eq!(node.state_size().unwrap().limit, 2 << 30);
@@ -64,6 +64,17 @@ fn a_member_that_was_not_seen_for_a_week_holds_nobody_up_and_one_that_was_does()
     assert!(!node.is_waited_for(now(8 * day), &member));
     node.peers.seen_ms.insert(member, now(5 * day).wall_ms);
     assert!(node.is_waited_for(now(8 * day), &member));
+}
+
+#[test]
+fn an_upgrade_keeps_earlier_features() {
+    let mut node = founder_of_the_first_release();
+    node.config.speaks = SUPPORTED_RELEASE;
+    node.raise_release(now(100), SUPPORTED_RELEASE - 1);
+    let earlier = || Feature::ALL.iter().filter(|feature| (FIRST + 1..SUPPORTED_RELEASE).contains(&feature.since()));
+    assert!(earlier().all(|feature| node.can_use(*feature)));
+    node.raise_release(now(200), SUPPORTED_RELEASE);
+    assert!(earlier().all(|feature| node.feature_since_ms(*feature) == now(100).wall_ms));
 }
 
 #[test]
@@ -138,12 +149,12 @@ fn an_ingress_is_unchanged_until_it_is_written_under_the_third_release_whatever_
         while node.poll_effect().is_some() {}
         node.unchanged_ingresses().iter().map(|(_, name)| name.to_string()).collect::<Vec<_>>()
     };
-    node.raise_release(now(100), SECOND_RELEASE);
+    node.raise_release(now(100), 2);
     assert_eq!(write(&mut node, 200, "old"), ["old"]);
-    node.raise_release(now(300), THIRD_RELEASE);
+    node.raise_release(now(300), 3);
     assert_eq!(write(&mut node, 400, "new"), ["old"]);
-    node.raise_release(now(500), THIRD_RELEASE + 1);
-    node.raise_release(now(600), THIRD_RELEASE + 2);
+    node.raise_release(now(500), 4);
+    node.raise_release(now(600), 5);
     assert_eq!(write(&mut node, 700, "newer"), ["old"]);
     assert_eq!([2, 3, 4, 5].map(|release| node.release_since_ms(release) - now(0).wall_ms), [100, 300, 500, 600]);
     assert_eq!(write(&mut node, 800, "old").len(), 0);
