@@ -122,7 +122,7 @@ impl Engine {
             }
             RuntimeAction::Probe { id, token, .. } => {
                 let runs = self.is_running(&id);
-                let result = if runs { Ok(()) } else { Err("the container does not run".to_owned()) };
+                let result = if runs { Ok(()) } else { Err("the container does not run".into()) };
                 RuntimeEvent::Probed { id, token, result }
             }
         }
@@ -301,6 +301,6 @@ fn refused(action: RuntimeAction) -> RuntimeEvent {
         }
         RuntimeAction::Stop { id, .. } => RuntimeEvent::StopFailed { id, message },
         RuntimeAction::Remove { id } => RuntimeEvent::RemoveFailed { id, message },
-        RuntimeAction::Probe { id, token, .. } => RuntimeEvent::Probed { id, token, result: Err(message) },
+        RuntimeAction::Probe { id, token, .. } => RuntimeEvent::Probed { id, token, result: Err(message.into()) },
     }
 }

@@ -77,6 +77,8 @@ pub enum ClientError {
         message: String,
         /// The retry delay in seconds; 0 if none was given.
         retry_after_s: u64,
+        /// Whether the daemon lacks the route, as an older one may, rather than an object.
+        is_unknown_path: bool,
     },
     /// The connection broke, or the response is invalid.
     #[error("the daemon's answer was cut off: {0}")]
@@ -431,7 +433,9 @@ pub fn refused(code: u16, body: &[u8]) -> ClientError {
         None => format!("the daemon answered with status {code}: {}", text.trim()),
     };
     let retry_after_s = status["details"]["retryAfterSeconds"].as_u64().unwrap_or(0);
-    ClientError::Refused { code, message, retry_after_s }
+    // As in Kubernetes, that Status has details, and they name nothing.
+    let is_unknown_path = code == 404 && status["details"].as_object().is_some_and(serde_json::Map::is_empty);
+    ClientError::Refused { code, message, retry_after_s, is_unknown_path }
 }
 
 #[cfg(all(test, unix))]
@@ -490,5 +494,14 @@ mod tests {
         assert_eq!(lines.next().await.unwrap().unwrap()["a"], 1);
         assert_eq!(lines.next().await.unwrap().unwrap()["b"], 2);
         assert!(lines.next().await.unwrap().is_none());
+    }
+
+    #[test]
+    fn unknown_path_in_any_words() {
+        let is_unknown =
+            |body: &str| matches!(refused(404, body.as_bytes()), ClientError::Refused { is_unknown_path: true, .. });
+        assert!(is_unknown(r#"{"message": "reworded", "details": {}}"#));
+        assert!(!is_unknown(r#"{"message": "reworded", "details": {"name": "data"}}"#));
+        assert!(!is_unknown(r#"{"message": "could not find the requested claim"}"#));
     }
 }

@@ -7,7 +7,7 @@ use skein_gossip::Instant;
 use skein_model::cause::{IMPORTING, TAKING_SNAPSHOT, WAITS_FOR_DEVICE};
 use skein_model::devices::Grant;
 use skein_model::objects::pod::{Container as ContainerTemplate, RestartPolicy};
-use skein_model::runtime::{ContainerInfo, Exit};
+use skein_model::runtime::{ContainerInfo, Exit, ProbeError};
 use skein_model::status::{ContainerPhase, ContainerStatus, Terminated};
 
 use super::Context;
@@ -251,7 +251,7 @@ impl Container {
     }
 
     /// Handles a probe result and returns the change.
-    pub(super) fn probed(&mut self, now: Instant, token: u64, result: Result<(), String>) -> Finding {
+    pub(super) fn probed(&mut self, now: Instant, token: u64, result: Result<(), ProbeError>) -> Finding {
         let finding = self.probes.answer(now, token, result);
         if matches!(finding, Finding::Kill(_)) && self.must_end.is_none() {
             self.must_end = Some(MustEnd::Unhealthy);

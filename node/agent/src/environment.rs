@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use skein_model::cause;
 use skein_model::objects::pod::{
     Container, EnvFromSource, EnvVar, KeySelector, ObjectFieldSelector, PodTemplateSpec, ResourceFieldSelector,
 };
@@ -111,7 +112,7 @@ fn one_key(kind: SourceKind, of: &KeySelector, pod: &PodFields<'_>) -> Result<Op
     match source.data.get(&of.key) {
         Some(value) => text(&of.key, value, &name, pod).map(Some),
         None if of.optional => Ok(None),
-        None => Err(format!("couldn't find key {} in {} {}/{}", of.key, kind.as_str(), pod.namespace, of.name)),
+        None => Err(cause::no_key(&of.key, kind.as_str(), pod.namespace, &of.name)),
     }
 }
 

@@ -186,7 +186,7 @@ impl FakeRuntime {
             }
             RuntimeAction::Remove { id } => RuntimeEvent::RemoveFailed { id, message: message() },
             RuntimeAction::Probe { id, token, .. } => {
-                let result = if self.healthy { Ok(()) } else { Err("refused".to_owned()) };
+                let result = if self.healthy { Ok(()) } else { Err("refused".into()) };
                 RuntimeEvent::Probed { id, token, result }
             }
         })

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skein_gossip::Instant;
 use skein_model::objects::pod::{Container, PortRef, Probe};
-use skein_model::runtime::{ContainerRef, ProbeAction, RuntimeAction};
+use skein_model::runtime::{ContainerRef, ProbeAction, ProbeError, RuntimeAction};
 
 use super::Context;
 
@@ -146,7 +146,7 @@ impl Probes {
     }
 
     /// Takes an answer. One to a question that was not asked counts for nothing.
-    pub(super) fn answer(&mut self, now: Instant, token: u64, result: Result<(), String>) -> Finding {
+    pub(super) fn answer(&mut self, now: Instant, token: u64, result: Result<(), ProbeError>) -> Finding {
         let asked = |prober: &&mut Prober| prober.in_flight.is_some_and(|(own, _)| own == token);
         let Some(prober) = self.probers.iter_mut().find(asked) else { return Finding::Same };
         let at = prober.in_flight.take().map_or(now, |(_, at)| at);
@@ -158,7 +158,7 @@ impl Probes {
                 prober.schedule(now, at);
             }
             // As in the kubelet, a probe that could not be made has no result.
-            Err(why) if why.starts_with(skein_model::runtime::NOT_PROBED) => prober.schedule(now, at),
+            Err(ProbeError::Unanswered(_)) => prober.schedule(now, at),
             Err(why) => {
                 prober.successes = 0;
                 if prober.holds || at >= prober.counts_from {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     /// Looks at `at_ms` and answers; the token of the look, if there was one.
-    fn look_and_answer(probes: &mut Probes, at_ms: u64, result: Result<(), String>) -> Option<Finding> {
+    fn look_and_answer(probes: &mut Probes, at_ms: u64, result: Result<(), ProbeError>) -> Option<Finding> {
         let mut actions = Vec::new();
         with_context(at_ms, &mut actions, |ctx| probes.look(&id(), ctx));
         let token = actions.iter().find_map(|action| match action {
@@ -288,7 +288,7 @@ mod tests {
     fn a_program_that_listens_soon_after_its_start_is_ready_soon_and_a_slow_one_gets_few_extra_probes() {
         let ready_at = |listens_at_ms: u64| {
             let mut probes = probes(json!({"readinessProbe": {"tcpSocket": {"port": 80}}}));
-            let result = |at_ms| if at_ms < listens_at_ms { Err("refused".to_owned()) } else { Ok(()) };
+            let result = |at_ms| if at_ms < listens_at_ms { Err("refused".into()) } else { Ok(()) };
             let mut findings =
                 (0..).filter_map(|at_ms| Some((at_ms, look_and_answer(&mut probes, at_ms, result(at_ms))?)));
             (1..).zip(&mut findings).find(|(_, (_, finding))| *finding == Finding::Changed).unwrap()
@@ -344,5 +344,15 @@ mod tests {
         let of = |service: &str| ProbeAction::Grpc { port: 7000, service: service.to_owned() };
         assert_eq!(action(json!({"grpc": {"port": 7000, "service": "cart"}})), of("cart"));
         assert_eq!(action(json!({"grpc": {"port": 7000, "service": null}})), of(""));
+    }
+
+    #[test]
+    fn unanswered_in_any_words() {
+        let finding = |error| {
+            let mut probes = probes(json!({"livenessProbe": {"tcpSocket": {"port": 80}, "failureThreshold": 1}}));
+            look_and_answer(&mut probes, 60_000, Err(error))
+        };
+        assert_eq!(finding(ProbeError::Unanswered("reworded".into())), Some(Finding::Same));
+        assert!(matches!(finding("the engine did not answer".into()), Some(Finding::Kill(_))));
     }
 }

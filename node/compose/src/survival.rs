@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::Value;
+use skein_values::wording;
 
 use crate::cluster::{CLAIM, Cluster, is, name_of, needs, summary_of};
 use crate::json::Json as _;
@@ -12,8 +13,6 @@ use crate::plan::claims_of;
 
 /// The fewest machines of which a majority remains when one is lost.
 pub const MACHINES_FOR_A_MAJORITY: usize = 3;
-/// How the ties begin that `migrate` may undo.
-const MOVABLE: [&str; 2] = ["the path ", "the volume "];
 
 /// Whether a service would survive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -111,22 +110,24 @@ pub fn survival(cluster: &Cluster) -> Vec<String> {
     free.sort();
     lines.sort();
     let survivors = (!free.is_empty()).then(|| format!("Would survive the loss of a machine: {}.", free.join(", ")));
-    let advice = tied
-        .values()
-        .any(is_movable)
+    let advice = lasting(cluster)
+        .into_iter()
+        .any(|workload| is_movable(cluster, workload))
         .then(|| "To move that data to replicated volumes: sudo skein compose migrate".to_owned());
     survivors.into_iter().chain(lines).chain(advice).collect()
 }
 
-fn is_movable(tie: &Tie) -> bool {
-    let Tie::Own(ties) = tie else { return false };
-    ties.iter().any(|tie| is_movable_path(tie) || (tie.starts_with(MOVABLE[1]) && tie.ends_with("no copy")))
+/// Whether `migrate` may undo one of a workload's own ties.
+fn is_movable(cluster: &Cluster, workload: &Value) -> bool {
+    let mut claims = claims_of(workload).filter_map(|name| cluster.find(CLAIM, name));
+    claims.any(|claim| !is_replicated(cluster, claim))
+        || summary_of(workload).ties.iter().any(|tie| is_movable_path(tie))
 }
 
 /// Whether one of [`Outlook::ties`] is a folder or a file that `migrate` may move.
 #[must_use]
 pub fn is_movable_path(tie: &str) -> bool {
-    tie.strip_prefix(MOVABLE[0]).is_some_and(|path| !crate::moved::is_of_system(path.as_ref()))
+    wording::path_of_tie(tie).is_some_and(|path| !crate::moved::is_of_system(path.as_ref()))
 }
 
 /// Whether a claim has more than one copy.

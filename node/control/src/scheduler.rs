@@ -318,6 +318,11 @@ impl<'a> Room<'a> {
         message::explain(self.nodes.iter().enumerate().map(|(i, room)| (room, refusal(i, room))), needs)
     }
 
+    /// Whether some node refuses a pod because its host ports are taken.
+    pub(crate) fn lacks_ports(&self, needs: &PodNeeds) -> bool {
+        self.nodes.iter().any(|room| matches!(filter::refusal(room, needs), Some(Refusal::HostPort(_))))
+    }
+
     /// The first reason a node is infeasible, including inter-pod rules.
     fn refusal<'b>(&'b self, i: usize, needs: &'b PodNeeds, topology: &'b Topology) -> Option<Refusal<'b>> {
         filter::refusal(&self.nodes[i], needs).or_else(|| topology.refusal(i))

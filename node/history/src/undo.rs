@@ -11,6 +11,7 @@
 mod claims;
 mod data;
 mod json;
+mod left_alone;
 mod order;
 mod releases;
 mod uses;
@@ -28,6 +29,7 @@ use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTAT
 
 pub use self::data::{CONVERTER, Data};
 pub use self::json::{merge_patch, rewrite_uids};
+pub use self::left_alone::LeftAlone;
 use crate::kinds::{NAMESPACE, Name, SECRET, is_derived, why_final, why_fixed};
 use crate::lineage::Lineage;
 use crate::object::{DELETION_TIMESTAMP, Fields, Object, differences, is_element, is_kept, is_owner_reference};
@@ -210,8 +212,8 @@ fn manager_of(write: Option<&crate::Write>) -> Manager {
 pub struct Plan {
     /// The writes, in order.
     pub steps: Vec<Step>,
-    /// What was changed since, in words.
-    pub left_alone: Vec<String>,
+    /// What was changed since.
+    pub left_alone: Vec<LeftAlone>,
     /// What cannot return, in words.
     pub missing: Vec<String>,
     /// The claims that it ends, with their data.
@@ -304,7 +306,7 @@ impl History {
             let key = &effect.first.key;
             match if effect.existed && effect.remains { why_fixed(key) } else { why_final(key) } {
                 // The workload has made its successor already.
-                Some(why) if is_derived(key) => planner.plan.left_alone.push(format!("{name}: {why}")),
+                Some(why) if is_derived(key) => planner.plan.leave(name, format!("{name}: {why}")),
                 Some(why) => planner.plan.missing.push(format!("{name} cannot be undone: {why}")),
                 None => planner.name(name, &effect),
             }
@@ -347,7 +349,7 @@ impl<'a> Planner<'a> {
             (false, false, _) | (false, true, None) => {}
             (false, true, Some(_)) if is_terminating => {}
             (false, true, Some(current)) => self.delete(effect, current),
-            (true, true, None) => self.plan.left_alone.push(format!("{name} was deleted since")),
+            (true, true, None) => self.plan.leave(name, format!("{name} was deleted since")),
             (true, true, Some(current)) if name.short_kind() == "Job" && effect.ends_first => {
                 self.replace_job(effect, current);
             }
@@ -418,7 +420,7 @@ impl<'a> Planner<'a> {
                 line += "; for the earlier one, delete this and run: skein undo ";
                 line += &self.operation.id;
             }
-            self.plan.left_alone.push(line);
+            self.plan.leave(&current.name, line);
         } else if current.owners().is_empty() && !effect.first.owners().is_empty() {
             let mut wanted = current.fields.clone();
             wanted.extend(earlier.into_iter().filter(|(path, _)| is_owner_reference(path)));
@@ -444,17 +446,15 @@ impl<'a> Planner<'a> {
             return self.plan.missing.push(format!("{} is not deleted: {why}", current.name));
         }
         let fields = named(changed.into_iter());
-        self.plan.left_alone.push(format!("{} is not deleted: {fields} was changed since", current.name));
+        self.plan.leave(&current.name, format!("{} is not deleted: {fields} was changed since", current.name));
     }
 
     fn change(&mut self, effect: &Effect<'_>, current: &Object) {
         // Only its deletion could empty the claim again, and the operation has not created it.
         if current.name.is_claim() && effect.edits.iter().any(|edit| edit.path.contains(FILLED_ANNOTATION)) {
             let next = "to give that up, delete the claim";
-            return self
-                .plan
-                .left_alone
-                .push(format!("{} keeps the data that it was filled with; {next}", current.name));
+            let message = format!("{} keeps the data that it was filled with; {next}", current.name);
+            return self.plan.leave(&current.name, message);
         }
         let (mut wanted, mut since, mut lost) = (current.fields.clone(), Vec::new(), Vec::new());
         for FieldEdit { path, from, to } in &effect.edits {
@@ -485,7 +485,7 @@ impl<'a> Planner<'a> {
         [&mut since, &mut lost].into_iter().for_each(|paths| paths.retain(|path| is_shown(path)));
         if !since.is_empty() {
             self.changed_since.extend(since.iter().any(|path| path.starts_with("spec.template")).then(|| name.clone()));
-            self.plan.left_alone.push(format!("{name}: {} was changed since", named(since.into_iter())));
+            self.plan.leave(name, format!("{name}: {} was changed since", named(since.into_iter())));
         }
         if !lost.is_empty() {
             self.plan.missing.push(format!("{name}: the replaced value of {} is not kept", named(lost.into_iter())));
@@ -525,7 +525,7 @@ impl<'a> Planner<'a> {
             for container in containers(&object.name).filter(|container| going.contains(container)) {
                 let Some(place) = self.plan.steps.iter().position(|step| step.name == container) else { continue };
                 self.plan.steps.remove(place);
-                self.plan.left_alone.push(format!("{container} is not deleted: it holds {}", object.name));
+                self.plan.leave(&container, format!("{container} is not deleted: it holds {}", object.name));
             }
         }
     }

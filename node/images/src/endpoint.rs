@@ -138,8 +138,8 @@ fn refusal(status: u16, code: &str, message: &str) -> Answer {
 /// `subject` begins the codes that depend on what the request is about.
 fn failure(error: &Error, subject: &str) -> Answer {
     let (status, code) = match error {
-        Error::Invalid(_) if subject == "BLOB" => (400, "DIGEST_INVALID".to_owned()),
-        Error::Invalid(_) => (400, format!("{subject}_INVALID")),
+        Error::Invalid(_) | Error::Foreign(_) if subject == "BLOB" => (400, "DIGEST_INVALID".to_owned()),
+        Error::Invalid(_) | Error::Foreign(_) => (400, format!("{subject}_INVALID")),
         Error::Missing(_) => (404, format!("{subject}_UNKNOWN")),
         Error::Corrupt(_) => (400, "DIGEST_INVALID".to_owned()),
         Error::Denied(_) => (403, "DENIED".to_owned()),

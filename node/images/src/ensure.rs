@@ -305,7 +305,8 @@ impl Job<'_> {
                 Err(why) => failure = why,
             }
         }
-        Err(Error::Engine(format!("{failure} (without the engine: {cause})")))
+        let message = format!("{failure} (without the engine: {cause})");
+        Err(if matches!(cause, Error::Foreign(_)) { Error::Foreign(message) } else { Error::Engine(message) })
     }
 
     async fn note_pulled(&mut self, id: String, login: Option<&Login>) -> Result<(String, Image)> {

@@ -65,7 +65,7 @@ impl Drop for Token<'_> {
 
 pub(crate) fn foreign(architectures: &BTreeSet<String>, wanted: &str) -> Error {
     let known = architectures.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-    Error::Invalid(format!("it is not built for {wanted} but for [{known}]; delete the pod to have it placed anew"))
+    Error::Foreign(format!("it is not built for {wanted} but for [{known}]; delete the pod to have it placed anew"))
 }
 
 fn layers(config: &Value) -> impl Iterator<Item = &Value> {

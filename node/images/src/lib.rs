@@ -79,6 +79,9 @@ pub enum Error {
     /// A name, a manifest or an archive is malformed.
     #[error("{0}")]
     Invalid(String),
+    /// It is built only for other architectures.
+    #[error("{0}")]
+    Foreign(String),
     /// Nobody has it.
     #[error("{0}")]
     Missing(String),

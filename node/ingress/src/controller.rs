@@ -71,11 +71,20 @@ pub struct Problem {
     /// Whether it is worth knowing and yet as it should be: no public authority certifies a private host, so that one's certificate is
     /// self-signed.
     pub is_expected: bool,
+    /// Whether the Ingress answers 503 on purpose.
+    pub is_withheld: bool,
 }
 
 impl Problem {
     /// The reason of the only problem that differs between nodes.
     pub const PORT_IN_USE: &'static str = "PortInUse";
+}
+
+/// What is wrong with a certificate, with part of a sentence.
+enum Flaw {
+    /// Nobody has given it or will order it, so the cluster signs one.
+    NoSecret(String),
+    Other(String),
 }
 
 /// This node's proxy. It has no threads and no ports while there is no Ingress.
@@ -148,9 +157,13 @@ impl Controller {
             reason,
             message: message.clone(),
             is_expected: false,
+            is_withheld: false,
         };
-        let mut problems: BTreeSet<Problem> =
-            routing.problems.iter().map(|(ingress, why)| problem(ingress, "IngressInvalid", why)).collect();
+        let invalid = |(name, found): &(NameIn, ingress::Problem)| Problem {
+            is_withheld: found.kind == ingress::ProblemKind::Withheld,
+            ..problem(name, "IngressInvalid", &found.message)
+        };
+        let mut problems: BTreeSet<Problem> = routing.problems.iter().map(invalid).collect();
         self.loaded.retain(|name, (read, _)| desired.secrets.get(name).is_some_and(|secret| Arc::ptr_eq(secret, read)));
         problems.extend(self.logins.update(desired));
         problems.extend(home::problem(desired));
@@ -163,10 +176,13 @@ impl Controller {
             }
             let is_private = !wanted.hosts.iter().any(|host| is_public_name(host));
             let is_home = hosts.iter().all(|host| home::is_private(host) && certificates.has_made(host));
-            let why = why.map(|why| if is_home { why.replacen(SELF_SIGNED, HOME_SIGNED, 1) } else { why });
-            problems.extend(why.map(|why| Problem {
-                is_expected: is_private && [SELF_SIGNED, HOME_SIGNED].iter().any(|start| why.starts_with(start)),
-                ..problem(&wanted.ingress, "CertificateProblem", &why)
+            problems.extend(why.map(|why| match why {
+                Flaw::NoSecret(why) => {
+                    let signed = if is_home { HOME_SIGNED } else { SELF_SIGNED };
+                    let message = format!("{signed}, because {why}");
+                    Problem { is_expected: is_private, ..problem(&wanted.ingress, "CertificateProblem", &message) }
+                }
+                Flaw::Other(message) => problem(&wanted.ingress, "CertificateProblem", &message),
             }));
         }
         certificates.self_signed = self.self_signed(routing, &certificates);
@@ -230,7 +246,7 @@ impl Controller {
         wanted: &ingress::Certificate,
         desired: &Desired,
         now_s: i64,
-    ) -> (Option<Arc<CertifiedKey>>, Option<String>) {
+    ) -> (Option<Arc<CertifiedKey>>, Option<Flaw>) {
         let name = &wanted.secret.1;
         let failure = acme::last_failure(desired, wanted, now_s)
             .map(|why| format!("no certificate was issued for Secret {name}: {why}"));
@@ -242,22 +258,22 @@ impl Controller {
             let is_ordered = !desired.acme.orderable(wanted).is_empty();
             return (
                 None,
-                failure.or_else(|| {
-                    (!is_ordered).then(|| format!("{SELF_SIGNED}, because there is no Secret {name}; {next}"))
-                }),
+                failure
+                    .map(Flaw::Other)
+                    .or_else(|| (!is_ordered).then(|| Flaw::NoSecret(format!("there is no Secret {name}; {next}")))),
             );
         };
         let (_, read) =
             self.loaded.entry(wanted.secret.clone()).or_insert_with(|| (secret.clone(), Certificate::of(secret)));
         let certificate = match read {
             Ok(certificate) => certificate,
-            Err(why) => return (None, Some(format!("Secret {name} cannot be used: {why}"))),
+            Err(why) => return (None, Some(Flaw::Other(format!("Secret {name} cannot be used: {why}")))),
         };
         let expired =
             (certificate.validity_s.1 < now_s).then(|| format!("the certificate in Secret {name} has expired"));
         let other = wanted.hosts.iter().find(|host| !certificate.covers(host));
         let other = other.map(|host| format!("the certificate in Secret {name} is not for {host}"));
-        (Some(certificate.key.clone()), failure.or(expired).or(other))
+        (Some(certificate.key.clone()), failure.or(expired).or(other).map(Flaw::Other))
     }
 
     /// The same one for as long as its hosts are, so that a browser's exception lasts.

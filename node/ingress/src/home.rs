@@ -134,7 +134,13 @@ pub(crate) fn problem(desired: &Desired) -> Option<Problem> {
         "two authorities for private names were made, and the first is used; install what skein ca prints wherever browsers warn, \
          then delete the key {second} from Secret kube-system/skein-ca"
     );
-    Some(Problem { ingress: wanted.ingress.clone(), reason: "CertificateProblem", message, is_expected: false })
+    Some(Problem {
+        ingress: wanted.ingress.clone(),
+        reason: "CertificateProblem",
+        message,
+        is_expected: false,
+        is_withheld: false,
+    })
 }
 
 /// The keys of all authorities that were made, oldest first.

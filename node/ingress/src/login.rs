@@ -81,6 +81,7 @@ impl Logins {
                         reason: "IngressInvalid",
                         message,
                         is_expected: false,
+                        is_withheld: true,
                     });
                 }
             }

@@ -1,6 +1,8 @@
 //! Why a pod is not in its desired state: Kubernetes' reason, and one message shared by events, conditions and `skein why`. The message
 //! ends with a remedy where there is one. Detection happens elsewhere.
 
+use skein_values::wording::{self, NO_NETWORK};
+
 use crate::objects::partition::PartitionPolicy;
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminated};
 
@@ -10,11 +12,8 @@ pub const FAILED_SCHEDULING: &str = "FailedScheduling";
 pub const PULL_PROGRESS: &str = "PullProgress";
 /// Kubernetes' reason for a container that waits before it starts again.
 const BACK_OFF: &str = "BackOff";
-/// Kubernetes' reason and message prefix for a pod without a network yet.
+/// Kubernetes' reason for a pod without a network yet.
 pub const NO_SANDBOX: &str = "FailedCreatePodSandBox";
-const NO_NETWORK: &str = "Failed to create pod sandbox";
-/// Kubernetes' message prefix for a failed pull.
-const FAILED_TO_PULL: &str = "Failed to pull image";
 /// Kubernetes' reason for a container of which something is missing that it refers to, or makes no sense.
 pub const CONFIG_ERROR: &str = "CreateContainerConfigError";
 /// The reason of a container that starts after other workloads.
@@ -27,8 +26,6 @@ pub const IMPORTING: &str = "Importing";
 pub const TAKING_SNAPSHOT: &str = "TakingSnapshot";
 /// The reason of a container whose import cannot be done.
 pub const IMPORT_REFUSED: &str = "ImportRefused";
-/// Kubernetes' message for a host port conflict.
-pub const NO_FREE_PORTS: &str = "node(s) didn't have free ports for the requested pod ports";
 /// The message for a rolling update that can neither add nor remove a pod.
 pub const PORTS_ARE_HELD: &str = "Its new pods need a host port that its old pods hold on every node: stop old pods first, \
                                          with strategy.rollingUpdate maxSurge 0 and maxUnavailable 1.";
@@ -40,22 +37,28 @@ pub struct Cause {
     pub reason: &'static str,
     /// What is wrong, and what to do.
     pub message: String,
+    is_failed_pull: bool,
 }
 
 impl Cause {
     /// A cause with an event reason and its message.
     pub fn new(reason: &'static str, message: String) -> Self {
-        Cause { reason, message }
+        Cause { reason, message, is_failed_pull: false }
     }
 
     /// Whether the pod's node reports it on every retry.
     pub fn is_repeated(&self) -> bool {
-        self.reason == BACK_OFF || self.message.starts_with(FAILED_TO_PULL)
+        self.reason == BACK_OFF || self.is_failed_pull
     }
 
     /// Whether it is that other pods have the ports of the host.
     pub fn is_ports(&self) -> bool {
-        self.reason == FAILED_SCHEDULING && self.message.contains(NO_FREE_PORTS)
+        self.reason == FAILED_SCHEDULING && wording::lacks_ports(&self.message)
+    }
+
+    /// Whether it is that a quota holds the pod back.
+    pub fn is_quota(&self) -> bool {
+        self.reason == FAILED_SCHEDULING && wording::is_over_quota(&self.message)
     }
 }
 
@@ -80,9 +83,15 @@ pub fn of_container(pod: &str, container: &ContainerStatus) -> Option<Cause> {
     let ContainerPhase::Waiting { reason, message } = &container.state else { return None };
     let (reason, message) = match reason.as_str() {
         "ContainerCreating" | "PodInitializing" if message.is_empty() => return None,
-        "ContainerCreating" | "PodInitializing" if message.starts_with(NO_NETWORK) => (NO_SANDBOX, message.clone()),
+        "ContainerCreating" | "PodInitializing" if wording::lacks_network(message) => (NO_SANDBOX, message.clone()),
         "ContainerCreating" | "PodInitializing" => ("FailedMount", message.clone()),
-        "ErrImagePull" | "ImagePullBackOff" => ("Failed", no_image(&container.image, message)),
+        "ErrImagePull" | "ImagePullBackOff" => {
+            return Some(Cause {
+                reason: "Failed",
+                message: no_image(&container.image, message),
+                is_failed_pull: true,
+            });
+        }
         "ErrImageNeverPull" => ("ErrImageNeverPull", message.clone()),
         "InvalidImageName" => ("InspectFailed", no_name(&container.image, message)),
         "CrashLoopBackOff" => (BACK_OFF, backs_off(pod, &container.name, container.last.as_ref())),
@@ -99,11 +108,19 @@ pub fn no_network(why: &str) -> String {
     format!("{NO_NETWORK}: {why}")
 }
 
+/// A ConfigMap or a Secret lacks a key.
+pub fn no_key(key: &str, kind: &str, namespace: &str, name: &str) -> String {
+    format!("{} {key} in {kind} {namespace}/{name}", wording::NO_KEY)
+}
+
 /// An image could not be pulled.
 pub fn no_image(image: &str, message: &str) -> String {
-    let next =
-        if message.contains("login") { "; check the image name, or add credentials to imagePullSecrets" } else { "" };
-    format!("{FAILED_TO_PULL} \"{image}\": {message}{next}")
+    let next = if wording::may_need_login(message) {
+        "; check the image name, or add credentials to imagePullSecrets"
+    } else {
+        ""
+    };
+    format!("Failed to pull image \"{image}\": {message}{next}")
 }
 
 /// An image has no name that an image can have.
@@ -122,7 +139,7 @@ pub fn backs_off(pod: &str, container: &str, last: Option<&Terminated>) -> Strin
 
 /// A container could not be started, for one of Kubernetes' reasons.
 pub fn not_started(reason: &str, message: &str) -> String {
-    let lacks = ["not found", "couldn't find key"].iter().any(|phrase| message.contains(phrase));
+    let lacks = wording::lacks_source(message);
     let next = if lacks && reason == CONFIG_ERROR { "; it starts once that is there" } else { "" };
     format!("Error: {message}{next}")
 }
@@ -204,5 +221,12 @@ mod tests {
         let description = of_status("web-1", &pod(vec![running.clone(), crashed])).map(|cause| cause.message);
         assert!(description.is_some_and(|description| description.contains("it ended with code 3 (Error)")));
         assert_eq!(of_status("web-1", &pod(vec![running])), None);
+    }
+
+    #[test]
+    fn reworded_pull_is_repeated() {
+        let pull = of_container("web-1", &waiting("ErrImagePull", "no route"));
+        assert!(pull.is_some_and(|pull| Cause { message: "reworded".into(), ..pull }.is_repeated()));
+        assert!(!Cause::new("Failed", no_image("web:1", "no route")).is_repeated());
     }
 }

@@ -10,12 +10,14 @@ pub mod extras;
 pub mod garbage;
 pub mod logins;
 pub mod network;
+mod probe;
 pub mod reference;
 mod security;
 pub mod storage;
 
 pub use self::extras::{Extras, TerminationMessage};
 pub use self::logins::Login;
+pub use self::probe::ProbeError;
 pub use self::security::Security;
 
 /// Identifies a container by pod uid, container name and attempt.
@@ -178,9 +180,6 @@ pub enum VolumeLocation {
     /// Among the pod's SMB shares. It has the share's server, if that takes TCP connections.
     Smb(Option<skein_values::shares::Server>),
 }
-
-/// How the message of a probe begins that could not be made because the engine did not answer. It says nothing of the container.
-pub const NOT_PROBED: &str = "the engine did not answer";
 
 /// Everything a runtime needs to create a container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -523,7 +522,7 @@ pub enum RuntimeEvent {
         /// The probe's token.
         token: u64,
         /// Success, or why not.
-        result: Result<(), String>,
+        result: Result<(), ProbeError>,
     },
     /// A notice for the user about a pod, such as that the process runtime ignores the image.
     Notice {

@@ -21,6 +21,7 @@ use super::endpoints::NameIn;
 use super::plan::Protocol;
 use super::service::{ServiceSpec, ServiceType, number, protocol};
 use super::subnet::ClusterRange;
+use crate::reference::Reference;
 
 /// The ports that Services may have on nodes.
 pub const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
@@ -282,11 +283,8 @@ impl ServiceAllocator {
             let holder = holder.filter(|holder| *holder != key).map_or_else(
                 || "it is outside the cluster's Service range".to_owned(),
                 |holder| {
-                    format!(
-                        "Service {}/{} has had it for longer",
-                        holder.namespace().unwrap_or_default(),
-                        holder.name()
-                    )
+                    let holder = Reference::service(holder.namespace().unwrap_or_default(), holder.name());
+                    format!("{holder} has had it for longer")
                 },
             );
             Moved { reason, message: format!("{what} was allocated to it concurrently: {holder}; {now}") }

@@ -13,12 +13,14 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
+pub use skein_values::RESERVED_PORTS;
 use skein_values::json::elements;
 
 use super::endpoints::NameIn;
 use super::lan::{Assignment, Settings, SettingsError};
 use super::plan::Protocol;
 use super::service::{LAN_ADDRESS, ServiceSpec, WAITS_FOR, protocol};
+use crate::reference::Reference;
 
 /// A port on all addresses of a node.
 pub type NodePort = (Protocol, u16);
@@ -27,8 +29,6 @@ pub type NodePort = (Protocol, u16);
 pub const HTTP: NodePort = (Protocol::Tcp, 80);
 /// Where those with TLS are.
 pub const HTTPS: NodePort = (Protocol::Tcp, 443);
-/// Ports of the nodes that no Service may take, in use or not: SSH, mDNS and skein's own.
-pub const RESERVED_PORTS: [u16; 6] = [22, 5353, 7311, 7312, 7443, 7500];
 
 /// Who has a port of the nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Owner::Proxy => f.write_str("the Ingress"),
-            Owner::Service((namespace, name)) => write!(f, "Service {namespace}/{name}"),
+            Owner::Service((namespace, name)) => Reference::service(namespace, name).fmt(f),
         }
     }
 }
@@ -59,22 +59,6 @@ pub struct Exposure {
     pub lan: Assignment,
     /// Why the settings for them cannot be used.
     pub unusable: Option<SettingsError>,
-}
-
-/// A message without the names of the Services and Ingresses that its reader must not know, such as the one that has a port.
-/// `is_visible` gets the kind and the namespace of each that it names as `Service NAMESPACE/NAME`.
-pub fn without_foreign_names(text: &str, mut is_visible: impl FnMut(&str, &str) -> bool) -> String {
-    let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-    for place in 1..words.len() {
-        let Some(kind) = ["Service", "Ingress"].into_iter().find(|kind| words[place - 1].ends_with(kind)) else {
-            continue;
-        };
-        let name = words[place].trim_end_matches(|last: char| !last.is_alphanumeric());
-        if name.split_once('/').is_some_and(|(namespace, _)| !is_visible(kind, namespace)) {
-            words[place] = words[place].replacen(name, "(of another namespace)", 1);
-        }
-    }
-    words.join(" ")
 }
 
 /// The ports that an Ingress needs.

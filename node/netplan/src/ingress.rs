@@ -6,6 +6,7 @@
 mod annotations;
 mod options;
 mod pattern;
+mod problem;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use self::annotations::Annotations;
 pub use self::options::{Affinity, Cors, Gate, Login, Options, ToHttps};
 use self::pattern::Pattern;
 pub use self::pattern::Rewrite;
+pub use self::problem::{Problem, ProblemKind};
 use self::table::Place;
 pub use self::table::{Backend, Route, Table};
 use super::endpoints::{Endpoints, NameIn};
@@ -29,14 +31,13 @@ use super::plan::{ENDPOINTS_LIMIT, Protocol};
 use super::public::Audience;
 use super::service::{Port, ServiceSpec, ServiceType, Target};
 use super::tenancy::{Asset, Confinement, Losses};
+use crate::reference::Reference;
 
 pub use skein_values::kind::INGRESS_KIND;
 /// The stored kind of IngressClasses.
 pub const CLASS_KIND: &str = "IngressClass.networking.k8s.io";
 /// The `spec.controller` of IngressClasses that skein serves.
 pub const CONTROLLER: &str = "skein.dev/ingress";
-/// How the problem of an Ingress begins whose Service does not exist.
-pub const NO_SERVICE: &str = "there is no Service";
 /// How the problem of an Ingress begins that answers 503 on purpose.
 pub const NOT_SERVED: &str = "it is not served";
 
@@ -68,7 +69,7 @@ pub struct Routing {
     /// The Ingresses with a route that is private only by its name.
     pub privately_named: BTreeSet<NameIn>,
     /// What keeps an Ingress from working as written, as parts of sentences.
-    pub problems: BTreeSet<(NameIn, String)>,
+    pub problems: BTreeSet<(NameIn, Problem)>,
 }
 
 /// Whether skein serves an Ingress. It does, unless the Ingress's class exists and names another controller: a chart's
@@ -139,7 +140,7 @@ impl Routing {
             reader.set_options(options);
             let rules = reader.rules(&ingress["spec"]);
             let mut problems = reader.annotations.problems;
-            problems.extend(losses.of_object(&name).map(Asset::loss));
+            problems.extend(losses.of_object(&name).map(Asset::loss).map(Problem::from));
             for mut rule in rules.into_iter().filter(|rule| !is_lost(rule.host)) {
                 rule.route.audience = Audience::of(is_public, rule.host);
                 rule.route.is_confined =
@@ -150,8 +151,9 @@ impl Routing {
                 for is_tls in [http.then_some(false), https.then_some(true)].into_iter().flatten() {
                     let holder = routing.table.insert(rule.host, rule.place.clone(), is_tls, rule.route.clone());
                     if holder != name && !matches!(rule.place, Place::Default) {
-                        let (place, (namespace, older)) = (format!("{}{}", rule.host, rule.path), holder);
-                        problems.push(format!("{place} leads elsewhere: the older Ingress {namespace}/{older} has it"));
+                        let place = format!("{}{}", rule.host, rule.path);
+                        let older = Reference::ingress(&holder.0, &holder.1);
+                        problems.push(format!("{place} leads elsewhere: the older {older} has it").into());
                     }
                 }
                 if !http {
@@ -259,7 +261,7 @@ impl Reader<'_> {
                 Ok(pattern) => Place::Pattern(pattern),
                 Err(error) => {
                     let problem = format!("{host}{path} is no regular expression that skein can read: {error}");
-                    self.annotations.problems.push(problem);
+                    self.annotations.problems.push(problem.into());
                     // What it was meant to guard must not fall to a shorter path.
                     let guards = self.options.guards() || route.backend.is_withheld;
                     route.backend = withheld();
@@ -286,8 +288,10 @@ impl Reader<'_> {
         Route { ingress, backend, options, rewrite: None, audience: Audience::Private, is_confined: false }
     }
 
-    fn backend(&self, backend: &Value) -> Result<Backend, String> {
-        let name = backend["service"]["name"].as_str().ok_or("only Services can be backends, not resources")?;
+    fn backend(&self, backend: &Value) -> Result<Backend, Problem> {
+        let name = backend["service"]["name"]
+            .as_str()
+            .ok_or_else(|| "only Services can be backends, not resources".to_owned())?;
         let (service, wanted): (NameIn, _) = ((self.name.0.clone(), name.into()), &backend["service"]["port"]);
         let spec = self.spec(&service)?;
         if spec.kind != ServiceType::ExternalName {
@@ -305,23 +309,26 @@ impl Reader<'_> {
         {
             return Err(format!(
                 "Service {name} leads out of its namespace, where an Ingress follows only if an administrator has written that Service"
-            ));
+            ).into());
         }
         if let Some((name, namespace)) = inside {
             return self.port(&(namespace.into(), name.into()), &serde_json::json!({"number": number}));
         }
         if host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|address| !is_external(address)) {
-            return Err(format!("Service {name} leads to {host}, which an Ingress may not reach"));
+            return Err(format!("Service {name} leads to {host}, which an Ingress may not reach").into());
         }
         let target = listed.and_then(|port| if let Target::Number(target) = port.target { Some(target) } else { None });
         Ok(Backend { external: Some((host.into(), target.unwrap_or(number))), ..self.protocol(spec, listed) })
     }
 
-    fn spec(&self, service: &NameIn) -> Result<&ServiceSpec, String> {
-        self.endpoints.spec(service).ok_or_else(|| format!("{NO_SERVICE} {}; create it", service.1))
+    fn spec(&self, service: &NameIn) -> Result<&ServiceSpec, Problem> {
+        self.endpoints.spec(service).ok_or_else(|| Problem {
+            message: format!("there is no Service {}; create it", service.1),
+            kind: ProblemKind::NoService,
+        })
     }
 
-    fn port(&self, service: &NameIn, wanted: &Value) -> Result<Backend, String> {
+    fn port(&self, service: &NameIn, wanted: &Value) -> Result<Backend, Problem> {
         let spec = self.spec(service)?;
         let index = port_index(spec, wanted).ok_or_else(|| no_port(&service.1, wanted))?;
         let ready = self.endpoints.nearest(service).into_iter();

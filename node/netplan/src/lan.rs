@@ -18,6 +18,7 @@ use super::arp::ArpState;
 use super::endpoints::NameIn;
 use super::exposure::{HTTP, HTTPS, NodePort};
 use super::service::ServiceSpec;
+use crate::reference::Reference;
 use skein_model::objects::NAMESPACE_KIND;
 
 /// The namespace and name of the ConfigMap with the [`Settings`].
@@ -174,7 +175,8 @@ impl Book {
         if self.made.services.len() >= MAX_SERVICES {
             return Err(format!("{MAX_SERVICES} Services have an address already, which is the most"));
         }
-        self.ports.extend(wanted.into_iter().map(|port| ((address, port), format!("Service {}/{}", name.0, name.1))));
+        self.ports
+            .extend(wanted.into_iter().map(|port| ((address, port), Reference::service(&name.0, &name.1).to_string())));
         self.made.services.insert(name.clone(), address);
         Ok(())
     }

@@ -18,6 +18,7 @@ pub mod plan;
 pub mod planner;
 pub mod policy;
 pub mod public;
+pub mod reference;
 pub mod service;
 pub mod subnet;
 pub mod tenancy;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use skein_model::objects::account::is_injected;
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{
-    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Login, ProbeAction, PullPolicy, RuntimeAction,
-    RuntimeEvent,
+    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Login, ProbeAction, ProbeError, PullPolicy,
+    RuntimeAction, RuntimeEvent,
 };
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -350,9 +350,14 @@ impl<E: Engine> Work<E> {
         .await;
     }
 
-    async fn probe(&self, id: &ContainerRef, action: &ProbeAction, limit: Duration) -> Result<Option<String>, String> {
+    async fn probe(
+        &self,
+        id: &ContainerRef,
+        action: &ProbeAction,
+        limit: Duration,
+    ) -> Result<Option<String>, ProbeError> {
         let answer = timeout(limit.saturating_add(SLACK), self.engine.probe(id, action, limit)).await;
-        answer.unwrap_or_else(|_| Err(format!("no answer within {} ms", limit.as_millis())))
+        answer.unwrap_or_else(|_| Err(format!("no answer within {} ms", limit.as_millis()).into()))
     }
 
     /// A hook that cannot start within its timeout is skipped: nothing waits for it any more.
@@ -361,10 +366,10 @@ impl<E: Engine> Work<E> {
         id: &ContainerRef,
         action: &ProbeAction,
         limit: Duration,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, ProbeError> {
         let begun = Instant::now();
         let Ok(_permit) = timeout(limit, self.hooks.acquire()).await else {
-            return Err(format!("it timed out waiting for {HOOKS_LIMIT} other hooks"));
+            return Err(format!("it timed out waiting for {HOOKS_LIMIT} other hooks").into());
         };
         self.probe(id, action, limit.saturating_sub(begun.elapsed())).await
     }
@@ -525,7 +530,7 @@ fn failure(order: &Order, message: String) -> RuntimeEvent {
         RuntimeAction::Stop { id, .. } => RuntimeEvent::StopFailed { id: id.clone(), message },
         RuntimeAction::Remove { id } => RuntimeEvent::RemoveFailed { id: id.clone(), message },
         RuntimeAction::Probe { id, token, .. } => {
-            RuntimeEvent::Probed { id: id.clone(), token: *token, result: Err(message) }
+            RuntimeEvent::Probed { id: id.clone(), token: *token, result: Err(message.into()) }
         }
     }
 }

@@ -54,7 +54,7 @@ use bollard::query_parameters::{
 use futures::{StreamExt as _, stream};
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{
-    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, NOT_PROBED, ProbeAction, PullPolicy,
+    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, ProbeAction, ProbeError, PullPolicy,
     RuntimeEvent,
 };
 use tokio::sync::mpsc;
@@ -251,9 +251,9 @@ impl DockerEngine {
         self.info(docker, &found).await.ok_or_else(vanished)
     }
 
-    async fn exec(&self, engine_id: &str, command: &[String]) -> Result<(), String> {
+    async fn exec(&self, engine_id: &str, command: &[String]) -> Result<(), ProbeError> {
         let docker = self.connection.docker().await?;
-        let to_message = |error: Error| format!("exec probe: {}", messages::of(&error));
+        let to_message = |error: Error| ProbeError::Command(messages::of(&error));
         let options = CreateExecOptions {
             cmd: Some(command.to_vec()),
             attach_stdout: Some(true),
@@ -419,9 +419,14 @@ impl Engine for DockerEngine {
         Ok(())
     }
 
-    async fn probe(&self, id: &ContainerRef, action: &ProbeAction, limit: Duration) -> Result<Option<String>, String> {
+    async fn probe(
+        &self,
+        id: &ContainerRef,
+        action: &ProbeAction,
+        limit: Duration,
+    ) -> Result<Option<String>, ProbeError> {
         let late = || format!("the engine or the command did not answer within {} ms", limit.as_millis());
-        let unanswered = |why: &dyn std::fmt::Display| format!("{NOT_PROBED}: {why}");
+        let unanswered = |why: &dyn std::fmt::Display| ProbeError::Unanswered(why.to_string());
         let begun = tokio::time::Instant::now();
         let found = timeout(limit, self.find(id)).await.map_err(|late| unanswered(&late))?;
         let found = found.map_err(|why| unanswered(&why))?.ok_or("the container is gone")?;
@@ -440,17 +445,18 @@ impl Engine for DockerEngine {
             ProbeAction::HttpGet { host: Some(host), .. } | ProbeAction::TcpSocket { host: Some(host), .. } => {
                 host.clone()
             }
-            _ if self.is_rootless.load(Ordering::Relaxed) => return installed::probe_socket_table(&found, action),
+            _ if self.is_rootless.load(Ordering::Relaxed) => return Ok(installed::probe_socket_table(&found, action)?),
             _ => self.reachable_at(&found).await?,
         };
-        match action {
+        let result = match action {
             ProbeAction::HttpGet { port, path, https, headers, .. } => {
                 probe::http_get(probe::HttpGet { host: &target, port: *port, path, https: *https, headers }, left).await
             }
             ProbeAction::TcpSocket { port, .. } => probe::tcp_connect(&target, *port, left).await.map(|()| None),
             ProbeAction::Grpc { port, service } => probe::grpc(&target, *port, service, left).await.map(|()| None),
             ProbeAction::Exec(_) | ProbeAction::ImageHealth => Ok(None),
-        }
+        };
+        result.map_err(ProbeError::Failed)
     }
 
     async fn written_bytes(&self, id: &ContainerRef) -> Option<u64> {

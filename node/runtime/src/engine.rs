@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{
-    ContainerInfo, ContainerRef, ContainerSpec, Exit, Login, ProbeAction, PullPolicy, RuntimeEvent,
+    ContainerInfo, ContainerRef, ContainerSpec, Exit, Login, ProbeAction, ProbeError, PullPolicy, RuntimeEvent,
 };
 use tokio::sync::mpsc;
 
@@ -87,7 +87,7 @@ pub(super) trait Engine: Send + Sync + 'static {
         id: &ContainerRef,
         action: &ProbeAction,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    ) -> impl Future<Output = Result<Option<String>, ProbeError>> + Send;
     /// The size of a container's writable layer in bytes; `None`: unknown.
     fn written_bytes(&self, _id: &ContainerRef) -> impl Future<Output = Option<u64>> + Send {
         std::future::ready(None)

@@ -12,6 +12,7 @@ use http_body_util::Empty;
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
+use skein_model::runtime::ProbeError;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -87,7 +88,7 @@ pub(super) async fn grpc(host: &str, port: u16, service: &str, limit: Duration) 
 }
 
 /// The result of an exec probe. The message includes truncated output.
-pub(super) fn exec_result(code: Option<i64>, output: &[u8]) -> Result<(), String> {
+pub(super) fn exec_result(code: Option<i64>, output: &[u8]) -> Result<(), ProbeError> {
     const OUTPUT_LIMIT: usize = 512;
     match code {
         Some(0) => Ok(()),
@@ -95,7 +96,7 @@ pub(super) fn exec_result(code: Option<i64>, output: &[u8]) -> Result<(), String
             let shown = String::from_utf8_lossy(&output[..output.len().min(OUTPUT_LIMIT)]).trim().to_owned();
             let code = code.map_or("by a signal".to_owned(), |code| format!("with exit code {code}"));
             let description = if shown.is_empty() { "without output".to_owned() } else { format!("and said: {shown}") };
-            Err(format!("exec probe: the command ended {code} {description}"))
+            Err(ProbeError::Command(format!("the command ended {code} {description}")))
         }
     }
 }
@@ -280,8 +281,8 @@ mod tests {
     #[test]
     fn a_failed_command_reports_how_and_what() {
         assert_eq!(exec_result(Some(0), b"fine"), Ok(()));
-        let error = exec_result(Some(3), b"no database\n").unwrap_err();
+        let error = exec_result(Some(3), b"no database\n").unwrap_err().to_string();
         assert!(error.contains('3') && error.contains("no database"), "{error}");
-        assert!(exec_result(None, b"").unwrap_err().contains("signal"));
+        assert!(exec_result(None, b"").unwrap_err().to_string().contains("signal"));
     }
 }

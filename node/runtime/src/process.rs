@@ -24,7 +24,8 @@ use std::time::Duration;
 use skein_kernel::priority;
 use skein_model::objects::account::{MOUNT_PATH, is_injected};
 use skein_model::runtime::{
-    Capacity, ContainerInfo, ContainerRef, ContainerSpec, Exit, Login, ProbeAction, PullPolicy, RuntimeEvent, Security,
+    Capacity, ContainerInfo, ContainerRef, ContainerSpec, Exit, Login, ProbeAction, ProbeError, PullPolicy,
+    RuntimeEvent, Security,
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::sync::mpsc;
@@ -292,10 +293,15 @@ impl Engine for ProcessEngine {
         }
     }
 
-    async fn probe(&self, id: &ContainerRef, action: &ProbeAction, limit: Duration) -> Result<Option<String>, String> {
+    async fn probe(
+        &self,
+        id: &ContainerRef,
+        action: &ProbeAction,
+        limit: Duration,
+    ) -> Result<Option<String>, ProbeError> {
         let (own, record) = self.probe_target(id).await?;
-        match action {
-            ProbeAction::Exec(command) => exec(command, &record, limit).await.map(|()| None),
+        let result = match action {
+            ProbeAction::Exec(command) => return exec(command, &record, limit).await.map(|()| None),
             ProbeAction::HttpGet { host, port, path, https, headers } => {
                 let host = host.as_deref().unwrap_or(&own);
                 probe::http_get(probe::HttpGet { host, port: *port, path, https: *https, headers }, limit).await
@@ -306,7 +312,8 @@ impl Engine for ProcessEngine {
             ProbeAction::Grpc { port, service } => probe::grpc(&own, *port, service, limit).await.map(|()| None),
             // Processes have no image.
             ProbeAction::ImageHealth => Ok(None),
-        }
+        };
+        result.map_err(ProbeError::Failed)
     }
 
     async fn logs(&self, id: &ContainerRef, options: LogOptions) -> Result<LogStream, LogError> {
@@ -473,14 +480,15 @@ async fn pump(
 }
 
 /// Runs a probe's command as the container would, and kills it with all it started when the time is over.
-async fn exec(command: &[String], record: &Record, limit: Duration) -> Result<(), String> {
+async fn exec(command: &[String], record: &Record, limit: Duration) -> Result<(), ProbeError> {
     let (program, args) = command.split_first().ok_or("the exec probe has no command")?;
     let workplace = if record.spec.working_dir.is_empty() { "/" } else { &record.spec.working_dir };
     let mut command = tokio::process::Command::new(program);
     command.args(args).env_clear().envs(record.env.iter().map(|(name, value)| (name, value))).current_dir(workplace);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0).kill_on_drop(true);
     priority::make_ordinary(command.as_std_mut());
-    let mut child = command.spawn().map_err(|error| format!("exec probe: \"{program}\" cannot be run: {error}"))?;
+    let mut child =
+        command.spawn().map_err(|error| ProbeError::Command(format!("\"{program}\" cannot be run: {error}")))?;
     let group = child.id().and_then(|pid| i32::try_from(pid).ok()).map(nix::unistd::Pid::from_raw);
     let run = async {
         let mut output = Vec::new();
@@ -493,12 +501,12 @@ async fn exec(command: &[String], record: &Record, limit: Duration) -> Result<()
     };
     match timeout(limit, run).await {
         Ok((Ok(status), output)) => probe::exec_result(status.code().map(i64::from), &output),
-        Ok((Err(error), _)) => Err(format!("exec probe: {error}")),
+        Ok((Err(error), _)) => Err(ProbeError::Command(error.to_string())),
         Err(_) => {
             if let Some(group) = group {
                 let _ = nix::sys::signal::killpg(group, nix::sys::signal::Signal::SIGKILL);
             }
-            Err(format!("exec probe: the command did not end within {} ms", limit.as_millis()))
+            Err(ProbeError::Command(format!("the command did not end within {} ms", limit.as_millis())))
         }
     }
 }

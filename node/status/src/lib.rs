@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skein_values::copies::Remedy;
 pub use skein_wire::Place;
 
 pub use self::accounts::StrictAccount;
@@ -58,6 +59,17 @@ pub struct About {
     pub path: String,
 }
 
+/// Something that keeps an Ingress from working as written.
+#[derive(Debug, Clone)]
+pub struct IngressProblem {
+    /// The reason of its event.
+    pub reason: &'static str,
+    /// Part of a sentence.
+    pub message: String,
+    /// Whether the Ingress answers 503 on purpose.
+    pub is_withheld: bool,
+}
+
 /// What a status is made from.
 #[derive(Debug, Default)]
 pub struct Facts {
@@ -81,8 +93,10 @@ pub struct Facts {
     pub dormant: Vec<(String, usize)>,
     /// For each custom kind with objects whose content has not arrived: the first, and their number.
     pub missing: Vec<(About, usize)>,
-    /// What is wrong with Ingresses on every machine alike: the reason of its event, and part of a sentence.
-    pub ingress_problems: Vec<(About, &'static str, String)>,
+    /// What is wrong with Ingresses on every machine alike.
+    pub ingress_problems: Vec<(About, IngressProblem)>,
+    /// What helps each replicated claim that is lost or has a problem, by namespace and name.
+    pub remedies: BTreeMap<(String, String), Remedy>,
     /// The Services that have endpoints, ready or not, by namespace and name.
     pub with_endpoints: BTreeSet<(String, String)>,
     /// The findings of the reachable machines, by name. One of an earlier release has none.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
+use skein_values::wording;
 
 use super::words::{condition, list, sentence, text};
 use super::{Facts, State};
@@ -86,8 +87,7 @@ impl Health {
         }
         if scheduled["reason"] == "Unschedulable" {
             let message = text(&scheduled["message"]);
-            let is_quota = ["exceeded quota: ", "failed quota: "].iter().any(|words| message.contains(words));
-            let advice = if is_quota {
+            let advice = if wording::is_over_quota(message) {
                 "Change what it asks for, or have the quota raised."
             } else {
                 "Change what it asks for, or add a machine."

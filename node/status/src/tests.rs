@@ -207,3 +207,20 @@ fn a_name_stays_one_word_of_a_command() {
     let about = About { kind: "Role".into(), name: "a'; b".into(), ..About::default() };
     assert_eq!(about.why(), r"skein why 'role/a'\''; b'");
 }
+
+#[test]
+fn remedies_in_any_words() {
+    for (phase, condition, remedy, command) in [
+        ("Bound", "Healthy", Remedy::Salvage, "skein volume salvage shop/data"),
+        ("Bound", "Healthy", Remedy::Check, "skein volume check shop/data"),
+        ("Bound", "Healthy", Remedy::Explain, "skein why"),
+        ("Lost", "Lost", Remedy::Delete, "kubectl delete pvc"),
+    ] {
+        let conditions = json!([{"type": condition, "status": "False", "message": "reworded"}]);
+        let claim = json!({"status": {"phase": phase, "conditions": conditions}});
+        let mut facts = facts(&ready());
+        facts.objects.push(object("PersistentVolumeClaim", "data", None, claim));
+        facts.remedies.insert(("shop".into(), "data".into()), remedy);
+        assert!(Status::of(facts).troubles.iter().any(|trouble| trouble.command.starts_with(command)), "{command}");
+    }
+}

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use skein_values::copies::HEALTHY_CONDITION;
+use skein_values::copies::{HEALTHY_CONDITION, Remedy};
 use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 
@@ -27,8 +27,9 @@ pub(super) fn volumes(facts: &Facts) -> Vec<Volume> {
 
 pub(super) fn of_others(facts: &Facts, volumes: &[Volume]) -> Vec<Trouble> {
     let claims = facts.of_kind("PersistentVolumeClaim");
-    let mut troubles: Vec<Trouble> = claims.filter_map(|(about, claim)| of_claim(about, claim)).collect();
-    troubles.extend(facts.of_kind("PersistentVolumeClaim").filter_map(|(about, claim)| of_problem(about, claim)));
+    let mut troubles: Vec<Trouble> = claims.filter_map(|(about, claim)| of_claim(facts, about, claim)).collect();
+    troubles
+        .extend(facts.of_kind("PersistentVolumeClaim").filter_map(|(about, claim)| of_problem(facts, about, claim)));
     troubles.extend(volumes.iter().filter_map(of_fill));
     troubles.extend(of_deletions(facts));
     troubles.extend(of_refusals(facts));
@@ -36,8 +37,11 @@ pub(super) fn of_others(facts: &Facts, volumes: &[Volume]) -> Vec<Trouble> {
     troubles
 }
 
-fn of_claim(about: &About, claim: &Value) -> Option<Trouble> {
-    const DELETE_CLAIM: &str = "kubectl delete pvc";
+fn remedy(facts: &Facts, claim: &About) -> Option<Remedy> {
+    facts.remedies.get(&(claim.namespace.clone(), claim.name.clone())).copied()
+}
+
+fn of_claim(facts: &Facts, about: &About, claim: &Value) -> Option<Trouble> {
     let (replicated, lost) = (condition(claim, "Replicated"), condition(claim, "Lost"));
     let plain = match claim["status"]["phase"] == "Lost" {
         true => about.trouble(Level::Error, "is lost"),
@@ -48,9 +52,11 @@ fn of_claim(about: &About, claim: &Value) -> Option<Trouble> {
     if plain.level == Level::Error && lost.is_object() {
         let advice = "Its pods wait until the data is back or restored. Only if it is gone for good, give it up.";
         let detail = sentence(text(&lost["message"]));
-        // A replicated volume cannot be given up in place, and its message says so.
-        let abandon = format!("skein volume abandon {}/{}", about.namespace, about.name);
-        let command = if detail.contains(DELETE_CLAIM) { about.command(DELETE_CLAIM, &about.name) } else { abandon };
+        let command = match remedy(facts, about) {
+            // A replicated volume cannot be given up in place.
+            Some(Remedy::Delete) => about.command("kubectl delete pvc", &about.name),
+            _ => format!("skein volume abandon {}/{}", about.namespace, about.name),
+        };
         return Some(Trouble { id, detail, advice: advice.to_owned(), command, ..plain });
     }
     let command = about.command("skein why", &format!("pvc/{}", about.name));
@@ -58,14 +64,14 @@ fn of_claim(about: &About, claim: &Value) -> Option<Trouble> {
 }
 
 /// What the nodes of a replicated claim report to be wrong with it.
-fn of_problem(about: &About, claim: &Value) -> Option<Trouble> {
+fn of_problem(facts: &Facts, about: &About, claim: &Value) -> Option<Trouble> {
     let healthy = Some(condition(claim, HEALTHY_CONDITION)).filter(|healthy| healthy["status"] == "False")?;
     let message = text(&healthy["message"]);
-    let command = if message.contains("blocks") || message.contains("skein volume") {
-        let verb = if message.contains("skein volume salvage") { "salvage" } else { "check" };
-        format!("skein volume {verb} {}/{}", about.namespace, about.name)
-    } else {
-        about.command("skein why", &format!("pvc/{}", about.name))
+    let repair = |verb: &str| format!("skein volume {verb} {}/{}", about.namespace, about.name);
+    let command = match remedy(facts, about) {
+        Some(Remedy::Salvage) => repair("salvage"),
+        Some(Remedy::Check) => repair("check"),
+        _ => about.command("skein why", &format!("pvc/{}", about.name)),
     };
     Some(Trouble {
         id: format!("problem {}", about.path),

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
+use skein_values::RESERVED_PORTS;
 use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 
@@ -13,8 +14,6 @@ use super::{About, AddressState, DeadEnd, Facts, Level, Trouble};
 
 /// For how long a new Service may select nothing, in milliseconds: its pods may be further down in the same file.
 const NEW_SERVICE_MS: u64 = 10_000;
-/// How the problem of an Ingress begins that answers 503 on purpose.
-const WITHHELD: &str = "it is not served";
 
 /// Namespace and name.
 type Name<'a> = (&'a str, &'a str);
@@ -199,15 +198,19 @@ impl<'a> Exposed<'a> {
 /// What the proxy finds wrong with Ingresses, and the machines on which it lacks its ports.
 fn of_ingresses(facts: &Facts) -> Vec<Trouble> {
     // A problem's words may change while it lasts, so they are no part of the id.
-    let mut problems: BTreeMap<String, (&About, Vec<String>)> = BTreeMap::new();
-    for (about, reason, problem) in &facts.ingress_problems {
-        let kind = if problem.starts_with(WITHHELD) { "withheld" } else { *reason };
-        let (_, sentences) = problems.entry(format!("ingress {} {kind}", about.path)).or_insert((about, Vec::new()));
-        sentences.push(sentence(problem));
+    let mut problems: BTreeMap<String, (&About, bool, Vec<String>)> = BTreeMap::new();
+    for (about, problem) in &facts.ingress_problems {
+        let kind = if problem.is_withheld { "withheld" } else { problem.reason };
+        let (.., sentences) = problems.entry(format!("ingress {} {kind}", about.path)).or_insert((
+            about,
+            problem.is_withheld,
+            Vec::new(),
+        ));
+        sentences.push(sentence(&problem.message));
     }
     let mut troubles = Vec::new();
-    for (id, (about, sentences)) in problems {
-        let plain = match id.ends_with(" withheld") {
+    for (id, (about, is_withheld, sentences)) in problems {
+        let plain = match is_withheld {
             true => about.trouble(Level::Error, "is withheld"),
             false => about.trouble(Level::Warning, "does not work as written"),
         };
@@ -265,7 +268,7 @@ fn without_port(facts: &Facts, about: &About, closed: &Closed<'_>) -> Trouble {
         sentences.push(format!("Port {port} of {machines} does not lead to it: {why}."));
     }
     let is_everywhere = closed.values().any(|machines| machines.len() >= facts.checkups.len());
-    let advice = if closed.keys().any(|(_, why)| why.contains("reserved")) {
+    let advice = if closed.keys().any(|(port, _)| RESERVED_PORTS.contains(port)) {
         "No Service gets that port. Choose another."
     } else {
         "It gets the port as soon as that is free. Move whatever has it to another, or give LoadBalancers addresses of their own \

@@ -2,15 +2,32 @@
 
 use serde_json::Value;
 
-/// Removes from a Service the allocation that a refusal names. Returns whether it names one.
-pub fn give_up(service: &mut Value, refusal: &str) -> bool {
+/// Removes from a Service the allocation that is among the refused fields. Returns whether one is.
+pub fn give_up<'a>(service: &mut Value, refused: impl IntoIterator<Item = &'a str>) -> bool {
+    let refused: Vec<&str> = refused.into_iter().collect();
     let Some(spec) = service.get_mut("spec").and_then(Value::as_object_mut) else { return false };
-    if refusal.contains("spec.clusterIP") {
+    if refused.iter().any(|path| path.starts_with("spec.clusterIP")) {
         spec.retain(|field, _| field != "clusterIP" && field != "clusterIPs");
         return true;
     }
-    let ports = spec.get_mut("ports").and_then(Value::as_array_mut).filter(|_| refusal.contains("nodePort"));
+    let is_port = refused.iter().any(|path| path.rsplit('.').next() == Some("nodePort"));
+    let ports = spec.get_mut("ports").and_then(Value::as_array_mut).filter(|_| is_port);
     ports
         .map(|ports| ports.iter_mut().filter_map(Value::as_object_mut).for_each(|it| drop(it.remove("nodePort"))))
         .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gives_up_the_refused_field() {
+        let mut service = serde_json::json!({"spec": {"clusterIP": "10.0.0.9", "ports": [{"nodePort": 30080}]}});
+        assert!(!give_up(&mut service, ["metadata.labels[nodePort]", "spec.type"]));
+        assert!(give_up(&mut service, ["spec.ports[0].nodePort"]));
+        assert_eq!(service["spec"], serde_json::json!({"clusterIP": "10.0.0.9", "ports": [{}]}));
+        assert!(give_up(&mut service, ["spec.clusterIPs[0]"]));
+        assert_eq!(service["spec"], serde_json::json!({"ports": [{}]}));
+    }
 }

@@ -1,5 +1,7 @@
 //! The names and limits of replicated volumes that both the API and the controllers refer to.
 
+use serde::{Deserialize, Serialize};
+
 /// The built-in StorageClass and VolumeSnapshotClass.
 pub const CLASS: &str = "copies";
 /// The provisioner of StorageClasses whose volumes are replicated, and the driver of their snapshots.
@@ -34,3 +36,18 @@ pub const SALVAGED_CONDITION: &str = "Salvaged";
 pub const HEALTHY_CONDITION: &str = "Healthy";
 /// The annotation of a claim whose data is still to come from a backup. No empty volume is made for it.
 pub const RESTORING_ANNOTATION: &str = "skein.dev/restoring";
+
+/// What a user can do about a replicated volume's problem. Of several, the first in this order counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Remedy {
+    /// Delete the claim: all nodes with a copy have left.
+    Delete,
+    /// `skein volume salvage`: its file system is damaged.
+    Salvage,
+    /// `skein volume check`: some blocks cannot be read.
+    Check,
+    /// `skein why`. It also stands for the remedies of later releases.
+    #[serde(other)]
+    Explain,
+}

@@ -23,7 +23,10 @@ pub mod time;
 pub mod url;
 pub mod verb;
 pub mod volumes;
+pub mod wording;
 
+/// Ports of the nodes that no Service may take, in use or not: SSH, mDNS and skein's own.
+pub const RESERVED_PORTS: [u16; 6] = [22, 5353, 7311, 7312, 7443, 7500];
 /// A token's maximum lifetime in seconds: a year. Longer requests are capped.
 pub const MAX_TOKEN_TTL_S: u64 = 365 * 24 * 3600;
 

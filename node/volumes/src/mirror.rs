@@ -11,6 +11,8 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use skein_values::wording::fallback::SEE_CHECK;
+
 use crate::blocks::{BLOCKS, span};
 use crate::channel::{self, Key};
 use crate::health::BadBlock;
@@ -28,9 +30,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a read has failed: no copy has these blocks as they were written.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the block at byte {offset} fails its checksum, and no copy that can be reached has it; see `skein volume check`"
-)]
+#[error("the block at byte {offset} fails its checksum, and no copy that can be reached has it; {SEE_CHECK}")]
 pub(crate) struct Unrepaired {
     offset: u64,
 }

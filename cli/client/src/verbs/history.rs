@@ -45,7 +45,7 @@ pub(super) fn read<T: DeserializeOwned>(answer: Value) -> Result<T, Failure> {
 
 pub(super) fn failure(error: ClientError) -> Failure {
     match error {
-        ClientError::Refused { code: 404, message, .. } if message.contains("could not find the requested") => {
+        ClientError::Refused { is_unknown_path: true, .. } => {
             Failure::new("this daemon is too old to keep a history").next("restart it with this program")
         }
         ClientError::Refused { retry_after_s: 0, code: 400 | 402.., .. } => crate::failure::failure(&error),

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use skein_logins::Credentials;
 use skein_values::image::short_name;
 use skein_values::url::encode;
+use skein_values::wording::fallback;
 use skein_wire::images::{LOGIN_PATH, Permissions, Row, VERBS_PATH, size};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
@@ -53,7 +54,9 @@ pub(crate) async fn run(client: Client, verb: ImageVerb) -> Result<(), Failure> 
             vec![format!("{} has {name} as {digest}.", holder(namespace.as_deref()))]
         }
         ImageVerb::Pull { name, whose, .. } => {
-            fetch(&client, &client.namespace(whose.namespace.as_deref()), &name, "Always").await?;
+            fetch(&client, &client.namespace(whose.namespace.as_deref()), &name, "Always")
+                .await
+                .map_err(|error| error.failure)?;
             vec![format!("This node has {name}.")]
         }
         ImageVerb::Ls { output, whose, .. } => {
@@ -189,7 +192,7 @@ pub(super) async fn push(
 }
 
 /// Has the node get an image as for a pod of a namespace and a pull policy. Returns what the node says of it.
-pub(super) async fn fetch(client: &Client, namespace: &str, name: &str, policy: &str) -> Result<Value, Failure> {
+pub(super) async fn fetch(client: &Client, namespace: &str, name: &str, policy: &str) -> Result<Value, FetchError> {
     let path = format!("{}&policy={policy}", path_of(name, Some(namespace))?);
     let own = Credentials::of_invoker(name).await;
     let mut lines = client.post_for_lines(&path, &json!({"logins": own.logins})).await?;
@@ -197,7 +200,8 @@ pub(super) async fn fetch(client: &Client, namespace: &str, name: &str, policy: 
     while let Some(line) = lines.next().await? {
         if let Some(error) = line["error"].as_str() {
             let helper = own.failure.map_or_else(String::new, |helper| format!("; {helper}"));
-            return Err(Failure::new(printable(&format!("{name} cannot be pulled: {error}{helper}"))));
+            let failure = Failure::new(printable(&format!("{name} cannot be pulled: {error}{helper}")));
+            return Err(FetchError { failure, is_foreign: is_foreign(&line) });
         }
         if line["done"] == true {
             return Ok(line);
@@ -205,6 +209,25 @@ pub(super) async fn fetch(client: &Client, namespace: &str, name: &str, policy: 
         spinner.set_message(printable(line["progress"].as_str().unwrap_or("looking for it")));
     }
     Err(ClientError::Broken("it ended before the pull".to_owned()).into())
+}
+
+/// Why a node has not got an image.
+#[derive(Debug)]
+pub(super) struct FetchError {
+    pub(super) failure: Failure,
+    /// Whether the image is built only for other architectures than that node's.
+    pub(super) is_foreign: bool,
+}
+
+impl<E: Into<Failure>> From<E> for FetchError {
+    fn from(error: E) -> Self {
+        FetchError { failure: error.into(), is_foreign: false }
+    }
+}
+
+/// See [`FetchError::is_foreign`]. `line` is the last of a failed pull.
+fn is_foreign(line: &Value) -> bool {
+    line["foreign"].as_bool().unwrap_or_else(|| line["error"].as_str().is_some_and(fallback::is_foreign_image))
 }
 
 fn table(rows: &[Row]) -> Vec<String> {
@@ -258,5 +281,12 @@ mod tests {
         for name in ["", "--output=x", "web?x=1", "a b", "../web"] {
             assert!(path_of(name, None).is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn foreign_image_in_any_words() {
+        assert!(is_foreign(&json!({"error": "reworded", "foreign": true})));
+        assert!(!is_foreign(&json!({"error": "this registry is not built for that", "foreign": false})));
+        assert!(is_foreign(&json!({"error": "it is not built for amd64 but for [arm64]"})));
     }
 }

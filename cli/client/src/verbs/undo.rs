@@ -90,7 +90,7 @@ async fn send(client: &Client, request: &UndoRequest) -> Result<Value, Failure> 
     let (begun, mut has_waited) = (Instant::now(), false);
     loop {
         match client.post("/skein/v1/undo", &json!(request)).await {
-            Err(ClientError::Refused { code: 503, retry_after_s: 1, message }) if begun.elapsed() < TIMEOUT => {
+            Err(ClientError::Refused { code: 503, retry_after_s: 1, message, .. }) if begun.elapsed() < TIMEOUT => {
                 if !std::mem::replace(&mut has_waited, true) {
                     Failure::new(message).next("waiting; Ctrl-C stops that").tell();
                 }

@@ -1,6 +1,6 @@
 //! The results of a pod's probes and hooks.
 
-use skein_model::runtime::ContainerRef;
+use skein_model::runtime::{ContainerRef, ProbeError};
 
 use super::Pod;
 use crate::Context;
@@ -9,7 +9,13 @@ use crate::hooks::Which;
 use crate::probe::Finding;
 
 impl Pod {
-    pub(crate) fn probed(&mut self, id: &ContainerRef, token: u64, result: Result<(), String>, ctx: &mut Context<'_>) {
+    pub(crate) fn probed(
+        &mut self,
+        id: &ContainerRef,
+        token: u64,
+        result: Result<(), ProbeError>,
+        ctx: &mut Context<'_>,
+    ) {
         if let Some(which) = self.instance_mut(id).and_then(|instance| instance.hooks.answer(token)) {
             return self.hook_answered(id, which, result, ctx);
         }
@@ -23,9 +29,19 @@ impl Pod {
     }
 
     /// A hook came to its end.
-    fn hook_answered(&mut self, id: &ContainerRef, which: Which, result: Result<(), String>, ctx: &mut Context<'_>) {
-        let Err(why) = result else { return };
-        let why = why.strip_prefix("exec probe: ").unwrap_or(&why);
+    fn hook_answered(
+        &mut self,
+        id: &ContainerRef,
+        which: Which,
+        result: Result<(), ProbeError>,
+        ctx: &mut Context<'_>,
+    ) {
+        let why = match result {
+            Ok(()) => return,
+            // Its usual message would call the hook a probe.
+            Err(ProbeError::Command(why)) => why,
+            Err(error) => error.to_string(),
+        };
         match which {
             Which::PreStop => self.event(true, "FailedPreStopHook", format!("PreStopHook failed: {why}"), ctx),
             Which::PostStart => {

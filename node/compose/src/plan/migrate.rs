@@ -233,16 +233,18 @@ impl Planner<'_> {
         let has_moved = self.plan.parts.iter().any(|part| part.path == top);
         let leads_out = self.files.entry(path).is_some() && !self.files.real(path).starts_with(self.files.real(top));
         if has_moved && leads_out {
-            let why = format!("{} is a link that leads out of it; mount what it stands for", self.shown(path));
-            self.refuse(top, &why);
+            let why = format!("{} is a link that leads out of it", self.shown(path));
+            self.refuse(top, why, "mount what it stands for");
         }
     }
 
-    fn refuse(&mut self, path: &Path, why: &str) {
+    fn refuse(&mut self, path: &Path, why: String, next: &str) {
         let shown = self.shown(path);
         self.plan.parts.retain(|part| part.path != path);
-        self.plan.obstacles.push(Problem::plain(format!("{shown} cannot move: {why}, or add --keep-path {shown}")));
-        self.plan.kept.push((shown, why.split(';').next().unwrap_or(why).to_owned()));
+        self.plan
+            .obstacles
+            .push(Problem::plain(format!("{shown} cannot move: {why}; {next}, or add --keep-path {shown}")));
+        self.plan.kept.push((shown, why));
     }
 
     fn path(&mut self, path: &Path, others: &[&PathBuf]) {
@@ -254,10 +256,11 @@ impl Planner<'_> {
         }
         let real = self.files.real(path);
         let twin = others.iter().find(|other| overlap(&self.files.real(other), &real));
-        let twin = twin
-            .map(|other| format!("by a link it has the same files as {}; mount both by one name", self.shown(other)));
-        if let Some(why) = twin.or_else(|| self.obstacle(&real, contents?)) {
-            return self.refuse(path, &why);
+        let twin = twin.map(|other| {
+            (format!("by a link it has the same files as {}", self.shown(other)), "mount both by one name".to_owned())
+        });
+        if let Some((why, next)) = twin.or_else(|| self.obstacle(&real, contents?)) {
+            return self.refuse(path, why, &next);
         }
         self.warn_of_readers(path, &real);
         let is_file = entry.map_or_else(|| is_like_file(path), |entry| matches!(entry, Entry::File { .. }));
@@ -313,15 +316,21 @@ impl Planner<'_> {
         self.request.up.docker_containers.iter().filter(|one| one.project.as_ref() != Some(&self.project.name))
     }
 
-    /// Rule 3.
-    fn obstacle(&self, real: &Path, contents: &Contents) -> Option<String> {
+    /// Why a path cannot move, and what to do about it (rule 3).
+    fn obstacle(&self, real: &Path, contents: &Contents) -> Option<(String, String)> {
         let writes = |other: &PathBuf| !is_of_system(other) && overlap(&self.files.real(other), real);
         let is_it = |other: &PathBuf| other == real || writes(other);
         if let Some(other) = self.others().find(|one| one.is_running && one.written.iter().any(is_it)) {
-            return Some(format!("Docker's container {0} writes to it; first: docker stop {0}", other.name));
+            return Some((
+                format!("Docker's container {} writes to it", other.name),
+                format!("first: docker stop {}", other.name),
+            ));
         }
-        let inside = |what: &str, path: &Path, next: &str| format!("{} is a {what}; {next}", path.display());
-        let writer = contents.writer.as_ref().map(|program| format!("the program {program} writes to it; stop that"));
+        let inside = |what: &str, path: &Path, next: &str| (format!("{} is a {what}", path.display()), next.to_owned());
+        let writer = contents
+            .writer
+            .as_ref()
+            .map(|program| (format!("the program {program} writes to it"), "stop that".to_owned()));
         writer
             .or_else(|| Some(inside("mount point", contents.mount.as_ref()?, "unmount it")))
             .or_else(|| Some(inside("socket", contents.socket.as_ref()?, "stop its program and remove it")))

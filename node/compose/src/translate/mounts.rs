@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use skein_values::wording::PATH_TIE;
 
 use super::{Pod, Translator, UNNAMED, at, key_for};
 use crate::cluster::{CLAIM, annotation, name_of};
@@ -301,7 +302,7 @@ impl<'a> Translator<'a> {
                 format!("{} is a path of Windows, which no machine of the cluster has; {next}", source.display()),
             );
         }
-        pod.ties.insert(format!("the path {at_home}"), None);
+        pod.ties.insert(format!("{PATH_TIE}{at_home}"), None);
         self.home_paths.insert(at_home.clone());
         let is_folder = may_create && matches!(entry, None | Some(Entry::Folder));
         json!({"hostPath": {"path": at_home, "type": is_folder.then_some("DirectoryOrCreate")}})

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use skein_model::cause::NO_FREE_PORTS;
 use skein_model::devices::Amounts;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{NOT_READY, UNREACHABLE};
+use skein_values::wording::NO_FREE_PORTS;
 
 use super::{NodeRoom, Refusal};
 

@@ -17,6 +17,7 @@ use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, mount_folder};
 use skein_model::release::Feature;
 use skein_model::request::{LeaveError, RequestId, WriteOp, WriteRequest};
 use skein_model::status::NodeStatus;
+use skein_values::copies::Remedy;
 
 use super::decision::By;
 use super::durability::placeholder_write;
@@ -70,6 +71,18 @@ impl Copies {
 }
 
 impl Node {
+    /// What helps each replicated claim that is lost or has a problem, by its namespace and name.
+    #[must_use]
+    pub fn claim_remedies(&self) -> BTreeMap<(String, String), Remedy> {
+        let claims =
+            self.copies.volumes.values().filter(|volume| !volume.is_snapshot() && self.store.is_live(&volume.key));
+        let remedy = |claim: &Volume| {
+            let remedy = claim.remedy(&self.store)?;
+            Some(((claim.key.namespace()?.to_owned(), claim.key.name().to_owned()), remedy))
+        };
+        claims.filter_map(remedy).collect()
+    }
+
     /// A replicated volume, by its claim or snapshot.
     #[must_use]
     pub fn copied_volume(&self, key: &ObjectKey) -> Option<&Volume> {
@@ -147,6 +160,7 @@ impl Node {
         let mut inventory = Cow::Borrowed(inventory);
         for volume in doubted.iter().filter_map(|key| volumes.get(key)) {
             if let Some(observed) = inventory.to_mut().copies.get_mut(&volume.key) {
+                observed.remedy = Some(Remedy::Explain);
                 observed.problem = format!(
                     "this machine went back in time, so its copy is not used before another whole one can be reached. To give up the \
                      later writes, run `{}`",
@@ -155,7 +169,9 @@ impl Node {
             }
         }
         for key in those(&|key, local| volumes.contains_key(key) && local.replica.is_missing()) {
-            inventory.to_mut().copies.entry(key).or_default().problem = MISSING.to_owned();
+            let observed = inventory.to_mut().copies.entry(key).or_default();
+            MISSING.clone_into(&mut observed.problem);
+            observed.remedy = Some(Remedy::Explain);
         }
         let mut services = inventory.copies.values().filter_map(|observed| observed.serving.as_ref());
         self.copies.is_disk_full = services.any(|serving| serving.is_disk_full);

@@ -26,7 +26,7 @@ use skein_model::status::{Event, NetworkStatus, NodeStatus};
 use skein_netplan::action::Action;
 use skein_netplan::address::{API_SERVICE, Refusal, ServiceAllocator};
 use skein_netplan::endpoints::{Endpoints, NameIn};
-use skein_netplan::exposure::{Exposure, without_foreign_names};
+use skein_netplan::exposure::Exposure;
 use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND};
 use skein_netplan::lan;
 use skein_netplan::names::Zone;
@@ -34,6 +34,7 @@ use skein_netplan::objects::{RANGE_KIND, range_edit, range_name, range_of, subne
 use skein_netplan::plan::Plan;
 use skein_netplan::planner::{Host, NetworkPlanner, Observed, PortRefusal, Sources};
 use skein_netplan::policy::Policies;
+use skein_netplan::reference::without_foreign_names;
 use skein_netplan::service::SERVICE_KIND;
 use skein_netplan::subnet::{ClusterRange, address_of_node};
 use skein_values::kind::EVENT_KIND;
@@ -462,7 +463,7 @@ impl Node {
 
     fn network_event(&mut self, now: Now, about: &ObjectKey, reason: &str, mut message: String) {
         // Whoever may read this namespace reads the event. `skein status` has the names for those who may know them.
-        message = without_foreign_names(&message, |_, namespace| about.namespace().is_none_or(|own| own == namespace));
+        message = without_foreign_names(&message, |other| about.namespace().is_none_or(|own| own == other.namespace));
         self.event(Event {
             kind: about.kind().to_string(),
             namespace: about.namespace().unwrap_or_default().to_owned(),

@@ -9,6 +9,7 @@ use skein_model::objects::volume_claim::{VOLUME_KIND, VOLUME_PREFIX, VolumeClaim
 use skein_model::rendered::{api_names, controller, time};
 use skein_values::kind::{POD_KIND, SYSTEM_NAMESPACE};
 use skein_values::storage::MOVING_ANNOTATION;
+use skein_values::wording::COPYING;
 
 use super::facts::Facts;
 use super::volumes::{lose, reclaim_policy, reference};
@@ -169,9 +170,7 @@ impl Shown<'_> {
 
     /// If all nodes with a copy of a claim have left: what the user can do.
     fn loss(&self) -> Option<String> {
-        let members = self.sources.store.members();
-        let has_left = |node: &NodeId| members.get(node).is_some_and(|member| !member.is_active());
-        if self.volume.is_snapshot() || !self.record.members.iter().all(has_left) {
+        if self.volume.is_snapshot() || !self.volume.is_lost(self.sources.store) {
             return None;
         }
         let mut nodes: Vec<String> = self.record.members.iter().map(|node| self.name(node)).collect();
@@ -327,7 +326,7 @@ impl Shown<'_> {
         }
         let report = Report::of(self.sources.store, &self.record.primary);
         let percent = report.and_then(|report| report.progress(&self.volume.key, node)).unwrap_or(0);
-        format!("copying to {}: {percent} %", self.name(node))
+        format!("{COPYING} {}: {percent} %", self.name(node))
     }
 
     fn is_cordoned(&self, node: &NodeId) -> bool {

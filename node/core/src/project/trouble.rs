@@ -193,11 +193,8 @@ impl Troubles {
 
     /// Why a quota holds back pods of a ReplicaSet, if one does.
     pub(crate) fn over_quota(&self, set: &ObjectKey) -> Option<String> {
-        let causes = self.pods.iter().filter(|(slot, _)| slot.is_within(set)).map(|(_, trouble)| &trouble.cause);
-        let mut messages = causes.filter(|cause| cause.reason == cause::FAILED_SCHEDULING).map(|cause| &cause.message);
-        messages
-            .find(|message| ["exceeded quota: ", "failed quota: "].iter().any(|words| message.contains(words)))
-            .cloned()
+        let mut causes = self.pods.iter().filter(|(slot, _)| slot.is_within(set)).map(|(_, trouble)| &trouble.cause);
+        causes.find(|cause| cause.is_quota()).map(|cause| cause.message.clone())
     }
 
     /// Why a ReplicaSet's pods are not in the desired state; empty if unknown.

@@ -145,7 +145,10 @@ fn the_undo_of_a_creation_does_not_delete_a_later_claim_of_that_name() {
     let history = machine.history();
     let created = history.operations().iter().find(|it| history.objects_of(it).any(|object| object.key == old));
     let plan = history.undo(created.unwrap());
-    assert!(plan.volumes.is_empty() && plan.left_alone[0].ends_with("another claim now, with other data"), "{plan:?}");
+    assert!(
+        plan.volumes.is_empty() && plan.left_alone[0].message.ends_with("another claim now, with other data"),
+        "{plan:?}"
+    );
 }
 
 #[test]
@@ -193,9 +196,15 @@ fn what_an_earlier_workload_names_goes_unless_it_is_a_claim() {
     let plan = machine.plan(&id);
     assert_eq!(steps(&plan), ["Delete Secret shop/key", "Delete Service shop/web"]);
     assert_eq!(
-        plan.left_alone,
+        plan.left_alone_messages(),
         ["PersistentVolumeClaim shop/data is not deleted: Deployment shop/web stays, and uses it"]
     );
+    let mut later = plan.clone();
+    later.left_alone[0].message = format!("{} is not what this is about", plan.steps[0].name);
+    later
+        .left_alone
+        .push(crate::undo::LeftAlone { name: Some(plan.steps[0].name.clone()), message: "reworded".into() });
+    assert_eq!(plan.newly_left_alone(&later), ["reworded"]);
 }
 
 #[test]
@@ -209,7 +218,9 @@ fn a_claim_that_goes_with_its_owner_is_named_and_keeps_that_if_another_uses_it()
     machine.begin("bob");
     machine.put(WEB, &web("v1"));
     let plan = machine.plan(&id);
-    assert!(plan.steps.is_empty() && plan.left_alone[0].ends_with("take PersistentVolumeClaim shop/data along"));
+    assert!(
+        plan.steps.is_empty() && plan.left_alone[0].message.ends_with("take PersistentVolumeClaim shop/data along")
+    );
 }
 
 #[test]

@@ -111,12 +111,15 @@ fn what_was_changed_since_is_left_alone_and_named() {
     machine.patch(&name(WEB), &json!({"spec": {"replicas": 3, "env": [{"name": "a", "value": 1, "more": 2}]}}));
     machine.put("ConfigMap/lab/bobs", &json!({"data": {"a": "b"}}));
     let plan = machine.undo(&applied);
-    assert_eq!(plan.left_alone, [r#"Deployment shop/web: spec.replicas, spec.env[name="a"] was changed since"#]);
+    assert_eq!(
+        plan.left_alone_messages(),
+        [r#"Deployment shop/web: spec.replicas, spec.env[name="a"] was changed since"#]
+    );
     let spec = json!({"replicas": 3, "image": "v1", "env": [{"name": "a", "value": 1, "more": 2}]});
     assert_eq!(machine.get(&name(WEB)).unwrap()["spec"], spec);
     let plan = machine.plan(&created);
     assert!(plan.steps.is_empty());
-    assert_eq!(plan.left_alone[1], "Namespace lab is not deleted: it holds ConfigMap lab/bobs");
+    assert_eq!(plan.left_alone[1].message, "Namespace lab is not deleted: it holds ConfigMap lab/bobs");
 }
 
 #[test]
@@ -127,7 +130,7 @@ fn the_data_that_a_restore_put_into_an_existing_claim_stays_and_is_named() {
     let id = machine.begin("ann");
     machine.patch(&name(claim), &json!({"metadata": {"annotations": {crate::undo::FILLED_ANNOTATION: "a backup"}}}));
     let plan = machine.plan(&id);
-    assert!(plan.steps.is_empty() && plan.left_alone[0].contains("keeps the data"), "{plan:?}");
+    assert!(plan.steps.is_empty() && plan.left_alone[0].message.contains("keeps the data"), "{plan:?}");
 }
 
 #[test]
@@ -237,7 +240,7 @@ fn a_secret_that_was_made_again_gives_way_as_the_undo_advises() {
     machine.delete(&name(secret));
     machine.begin("ann");
     machine.put(secret, &json!({"data": {"a": "new"}}));
-    assert!(machine.plan(&id).left_alone[0].ends_with(&format!("delete this and run: skein undo {id}")));
+    assert!(machine.plan(&id).left_alone[0].message.ends_with(&format!("delete this and run: skein undo {id}")));
     machine.delete(&name(secret));
     machine.undo(&id);
     assert_eq!(machine.get(&name(secret)).unwrap()["data"]["a"], "old");
@@ -267,7 +270,7 @@ fn a_release_keeps_one_deployed_revision_when_an_earlier_upgrade_is_undone() {
     let [_, upgrade, rollback] = [1, 2, 3].map(|revision| deploy(&mut machine, revision));
     let plan = machine.undo(&upgrade);
     assert_eq!(deployed(&machine), [3]);
-    assert!(plan.left_alone.iter().any(|line| line.contains("a.v3 was deployed since")), "{plan:?}");
+    assert!(plan.left_alone_messages().iter().any(|line| line.contains("a.v3 was deployed since")), "{plan:?}");
     for (id, revision) in [(rollback, 2), (upgrade, 1)] {
         machine.undo(&id);
         assert_eq!(deployed(&machine), [revision]);

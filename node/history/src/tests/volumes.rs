@@ -75,7 +75,7 @@ fn a_released_volume_stays_retained() {
     let Retained { mut machine, patch, .. } = Retained::stored(false);
     machine.deletion("ann", &name(DATA));
     let plan = machine.plan(&patch);
-    assert!(plan.steps.is_empty() && plan.left_alone[0].contains("keeps its policy"), "{plan:?}");
+    assert!(plan.steps.is_empty() && plan.left_alone[0].message.contains("keeps its policy"), "{plan:?}");
 }
 
 #[test]
@@ -149,7 +149,9 @@ fn the_data_of_a_volume_that_has_ended_by_its_policy_returns_although_its_claim_
         let former = Former::of(plan.steps[0].key.clone(), &plan.steps[0].found);
         assert_eq!((&former.key, former.copies.is_some(), former.node.is_none()), (&claim, is_copied, is_copied));
         machine.make_with_data(&plan, &operation.id);
-        assert!(machine.uids_in_trash().is_empty() && machine.plan(&id).left_alone[0].ends_with("has its data now"));
+        assert!(
+            machine.uids_in_trash().is_empty() && machine.plan(&id).left_alone[0].message.ends_with("has its data now")
+        );
     }
 }
 

@@ -101,7 +101,7 @@ impl<'a> Planner<'a> {
             let made = self.lineage.last_with_data_of(effect.last);
             let is_another = effect.remains && current.is_some_and(|current| current.key != made.key);
             if is_another {
-                self.plan.left_alone.push(format!("{name} is not deleted: it is another claim now, with other data"));
+                self.plan.leave(name, format!("{name} is not deleted: it is another claim now, with other data"));
             }
             return is_another;
         }

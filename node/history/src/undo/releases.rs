@@ -39,10 +39,11 @@ impl Planner<'_> {
             let Some(other) = records.find(|it| is_deployed(&it.fields) && !is_written(&it.name)) else { continue };
             self.plan.steps.retain(|step| !is_of_it(&step.name, &step.found));
             let (namespace, name) = &release;
-            self.plan.left_alone.push(format!(
+            let message = format!(
                 "Helm's records of the release {namespace}/{name}: {} was deployed since, and stays so",
                 other.name.name
-            ));
+            );
+            self.plan.left_alone.push(super::LeftAlone { name: None, message });
         }
     }
 }

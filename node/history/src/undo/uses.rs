@@ -130,7 +130,8 @@ impl History {
         let uses = Uses::of(&object.name, &object.fields);
         let depends = |step: &Step| (step.action == Action::Delete || step.brings_snapshot()) && uses.names(&step.name);
         for step in plan.steps.extract_if(.., |step| depends(step)) {
-            plan.left_alone.push(format!("{} stays as it is: {} stays, and uses it", step.name, object.name));
+            let message = format!("{} stays as it is: {} stays, and uses it", step.name, object.name);
+            plan.left_alone.push(super::LeftAlone { name: Some(step.name), message });
         }
     }
 }
@@ -183,7 +184,7 @@ impl<'a> Planner<'a> {
         let users: Vec<User> = self.live().filter(is_near).map(|object| self.user(object)).collect();
         while let Some((name, why)) = self.next_to_keep(&users) {
             self.plan.steps.retain(|step| step.name != name);
-            self.plan.left_alone.push(format!("{name} is not deleted: {why}"));
+            self.plan.leave(&name, format!("{name} is not deleted: {why}"));
         }
     }
 

@@ -82,7 +82,7 @@ impl<'a> Planner<'a> {
             is_own && effect.remains && had_delete && !is_bound && !deletes(volume.fields.get(RECLAIM_POLICY));
         if must_retain {
             let why = format!("{claim} was deleted since, so Delete would delete its data at once");
-            self.plan.left_alone.push(format!("{name} keeps its policy: {why}"));
+            self.plan.leave(name, format!("{name} keeps its policy: {why}"));
         }
         must_retain
     }
@@ -120,7 +120,7 @@ impl<'a> Planner<'a> {
         let last = self.lineage.last_with_data_of(&history.objects[place]);
         let claim = &last.name;
         if last.deleted_ms.is_none() {
-            return self.plan.left_alone.push(format!("{volume} has ended, and {claim} has its data now"));
+            return self.plan.leave(volume, format!("{volume} has ended, and {claim} has its data now"));
         }
         let uid = last.key.uid(&history.facts.cluster);
         self.plan.missing.push(format!(

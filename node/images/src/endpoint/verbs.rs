@@ -218,7 +218,9 @@ impl Images {
                     let volumes = images.volumes_of(got.id.as_deref());
                     json!({"done": true, "volumes": volumes, "program": program, "fetched": fetched})
                 }
-                Ok(Ok(Some(Err(error)))) => json!({"error": error.to_string()}),
+                Ok(Ok(Some(Err(error)))) => {
+                    json!({"error": error.to_string(), "foreign": matches!(error, Error::Foreign(_))})
+                }
                 Ok(_) => json!({"error": "this node is stopping"}),
             };
             let line = Ok::<Bytes, io::Error>(format!("{line}\n").into());

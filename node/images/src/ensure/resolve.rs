@@ -224,7 +224,7 @@ impl Job<'_> {
         let known = lock(&self.images.resolved).get(&self.name).map(|(_, known)| known.clone());
         let runs_here = |architecture: &String| choice::runs_on(architecture, &self.origin.view.architecture);
         let lacks_own = known.is_some_and(|known| !known.is_empty() && !known.iter().any(runs_here));
-        lacks_own && matches!(error, Error::Invalid(_))
+        lacks_own && matches!(error, Error::Invalid(_) | Error::Foreign(_))
     }
 
     /// A report takes a moment, and a script deploys right after it builds.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
+use skein_values::copies::Remedy;
 
 use super::{Lineage, Salvage};
 use crate::objects::volume_claim::trash::Entry;
@@ -93,6 +94,8 @@ pub struct Observed {
     pub serving: Option<Serving>,
     /// What is wrong, for a person; empty if nothing is.
     pub problem: String,
+    /// What helps with it. `None`: it is the error of a worker, which gives only text.
+    pub remedy: Option<Remedy>,
     /// Whether that is a failure of this node to make, serve or mount it, which another node need not have.
     pub has_failed_here: bool,
     /// Roughly how much of the disk it takes.

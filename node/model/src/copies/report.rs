@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ObjectKey, Store};
 use skein_gossip::NodeId;
+use skein_values::copies::Remedy;
+use skein_values::wording::fallback;
 
 use super::{Check, Inventory, Link, Observed};
 
@@ -30,6 +32,8 @@ struct News {
     volume: String,
     copying: Vec<(NodeId, u8)>,
     problem: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    remedy: Option<Remedy>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     check: Option<Check>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -62,6 +66,12 @@ impl Report {
         Some(self.about(volume)?.problem.as_str()).filter(|problem| !problem.is_empty())
     }
 
+    /// What helps with that.
+    pub fn remedy(&self, volume: &ObjectKey) -> Option<Remedy> {
+        let news = self.about(volume).filter(|news| !news.problem.is_empty())?;
+        Some(news.remedy.unwrap_or_else(|| fallback::remedy(&news.problem)))
+    }
+
     /// The scrub of a volume that the user has requested.
     pub fn check(&self, volume: &ObjectKey) -> Option<&Check> {
         self.about(volume)?.check.as_ref()
@@ -88,6 +98,32 @@ impl News {
         let problem: String = observed.problem.chars().take(MAX_PROBLEM_CHARS).collect();
         let check = observed.check.clone();
         let is_news = !copying.is_empty() || !problem.is_empty() || check.is_some() || is_unmounted;
-        is_news.then(|| News { volume: volume.to_string(), copying, problem, check, is_unmounted })
+        is_news.then(|| News {
+            volume: volume.to_string(),
+            copying,
+            problem,
+            remedy: observed.remedy,
+            check,
+            is_unmounted,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedy_in_any_words() {
+        let volume = ObjectKey::root(&skein_crdt_state::Kind::new("PersistentVolumeClaim"), "data", 1);
+        let sent = |problem: &str, remedy| {
+            let observed = Observed { problem: problem.to_owned(), remedy, ..Observed::default() };
+            let inventory = Inventory { key: [0; 32], copies: [(volume.clone(), observed)].into() };
+            serde_json::from_slice::<Report>(&Report::encode(&inventory, &BTreeSet::new())).ok()?.remedy(&volume)
+        };
+        assert_eq!(sent("reworded", Some(Remedy::Salvage)), Some(Remedy::Salvage));
+        assert_eq!(sent("a firewall blocks it", Some(Remedy::Explain)), Some(Remedy::Explain));
+        assert_eq!(sent("see `skein volume salvage`", None), Some(Remedy::Salvage));
+        assert_eq!(serde_json::from_str::<Remedy>("\"later\"").ok(), Some(Remedy::Explain));
     }
 }

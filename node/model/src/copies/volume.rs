@@ -7,10 +7,11 @@ use serde_json::Value;
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, Scalar, Store, WriteId};
 use skein_gossip::NodeId;
+use skein_values::copies::Remedy;
 
 use super::{
-    CHECK_ANNOTATION, MAX_BYTES, NODES_ANNOTATION, RESTORING_ANNOTATION, Record, SALVAGE_ANNOTATION, SNAPSHOT_KIND,
-    STALE_ANNOTATION,
+    CHECK_ANNOTATION, MAX_BYTES, NODES_ANNOTATION, RESTORING_ANNOTATION, Record, Report, SALVAGE_ANNOTATION,
+    SNAPSHOT_KIND, STALE_ANNOTATION,
 };
 use crate::objects::persistent_volume::VolumeRequest;
 use crate::objects::volume_claim::VOLUME_CLAIM_KIND;
@@ -174,6 +175,22 @@ impl Volume {
         let namespace = self.key.namespace().unwrap_or_default();
         let epoch = self.record.as_ref().map_or(0, |record| record.epoch);
         format!("kubectl annotate --overwrite -n {namespace} {kind} {object} {STALE_ANNOTATION}={node}@{epoch}")
+    }
+
+    /// Whether all nodes with a copy have left the cluster.
+    #[must_use]
+    pub fn is_lost(&self, store: &Store) -> bool {
+        let has_left = |node: &NodeId| store.members().get(node).is_some_and(|member| !member.is_active());
+        self.record.as_ref().is_some_and(|record| record.members.iter().all(has_left))
+    }
+
+    /// What the user can do, if it is lost or its nodes report a problem.
+    #[must_use]
+    pub fn remedy(&self, store: &Store) -> Option<Remedy> {
+        if self.is_lost(store) {
+            return Some(Remedy::Delete);
+        }
+        self.record.as_ref()?.members.iter().filter_map(|node| Report::of(store, node)?.remedy(&self.key)).min()
     }
 
     /// Why it cannot be used, and what the user can do, if no whole copy is reachable.

@@ -9,6 +9,7 @@ use skein_values::json::elements;
 pub use skein_values::kind::QUOTA_KIND;
 use skein_values::kind::SERVICE_KIND;
 use skein_values::selector::lenient::Condition;
+use skein_values::wording::{EXCEEDED_QUOTA, FAILED_QUOTA};
 
 use super::POD_KIND;
 use super::needs::{EPHEMERAL_STORAGE, PodNeeds};
@@ -278,7 +279,7 @@ impl Quota {
         let missing = self.limits.iter().filter(|limit| charge.unspecified.contains(&limit.resource));
         let missing: Vec<&str> = missing.map(|limit| limit.name.as_str()).collect();
         if !missing.is_empty() {
-            return Some(format!("failed quota: {}: must specify {}", self.name, missing.join(",")));
+            return Some(format!("{FAILED_QUOTA}{}: must specify {}", self.name, missing.join(",")));
         }
         let mut columns: [Vec<String>; 3] = Default::default();
         for limit in &self.limits {
@@ -291,7 +292,7 @@ impl Quota {
         }
         let [asked, used, hard] = columns.map(|column| column.join(","));
         (!asked.is_empty())
-            .then(|| format!("exceeded quota: {}, requested: {asked}, used: {used}, limited: {hard}", self.name))
+            .then(|| format!("{EXCEEDED_QUOTA}{}, requested: {asked}, used: {used}, limited: {hard}", self.name))
     }
 
     /// Its `status.used`.

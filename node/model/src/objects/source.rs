@@ -7,6 +7,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
+use skein_values::wording::NOT_FOUND;
 
 use super::account::{ACCOUNT_KIND, Account};
 use super::persistent_volume::VolumeSource;
@@ -66,7 +67,7 @@ impl SourceName {
     /// The kubelet's not-found message.
     #[must_use]
     pub fn not_found(&self) -> String {
-        format!("{} \"{}\" not found", self.kind.as_str().to_lowercase(), self.name)
+        format!("{} \"{}\" {NOT_FOUND}", self.kind.as_str().to_lowercase(), self.name)
     }
 }
 

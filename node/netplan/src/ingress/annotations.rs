@@ -13,7 +13,7 @@ use ipnet::IpNet;
 use serde_json::Value;
 
 use super::options::{Affinity, Cors, Gate, Login, Options, ToHttps};
-use super::{Backend, NOT_SERVED, NameIn, ZONE};
+use super::{Backend, NOT_SERVED, NameIn, Problem, ProblemKind, ZONE};
 
 /// The prefixes of the annotations that are read: ours, and those that charts bring for other proxies.
 const PREFIXES: [&str; 4] =
@@ -86,7 +86,7 @@ pub(super) struct Annotations {
     pub(super) is_public: Option<bool>,
     /// Whether its routes answer 503, because serving them would do harm.
     pub(super) is_withheld: bool,
-    pub(super) problems: Vec<String>,
+    pub(super) problems: Vec<Problem>,
 }
 
 #[derive(Clone, Copy)]
@@ -155,7 +155,8 @@ impl<'a> Reader<'a> {
     fn report(&mut self, withholds: bool, why: &str, next: &str) {
         self.read.is_withheld |= withholds;
         let what = if withholds { NOT_SERVED } else { "an annotation is ignored" };
-        self.read.problems.push(format!("{what}, because {why}; {next}"));
+        let kind = if withholds { ProblemKind::Withheld } else { ProblemKind::Other };
+        self.read.problems.push(Problem { message: format!("{what}, because {why}; {next}"), kind });
     }
 
     /// Sets aside all that the second release did not honour.

@@ -49,7 +49,7 @@ fn goes_to(routing: &Routing, host: &str, path: &str) -> Option<u16> {
 }
 
 fn problems(routing: &Routing) -> Vec<&str> {
-    routing.problems.iter().map(|(_, problem)| problem.as_str()).collect()
+    routing.problems.iter().map(|(_, problem)| problem.message.as_str()).collect()
 }
 
 #[test]
@@ -178,6 +178,7 @@ fn an_annotation_that_is_not_honoured_is_reported_and_a_guard_withholds() {
         let routing = routing(&[annotated(annotations, &ROOT)]);
         assert_eq!(root(&routing).backend.is_withheld, withholds, "{annotations:?}");
         assert_eq!(problems(&routing).len(), 1, "{annotations:?}");
+        assert_eq!(routing.problems.first().map(|(_, it)| it.kind == ProblemKind::Withheld), Some(withholds));
         assert_eq!(problems(&routing)[0].starts_with(NOT_SERVED), withholds, "{annotations:?}");
     }
 }

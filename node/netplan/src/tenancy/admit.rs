@@ -12,6 +12,7 @@ use skein_values::dns::CONFINED_ANNOTATION;
 use super::{Asset, Confinement, Holding, Losses, Request, holdings_of_ingress, holdings_of_service};
 use crate::endpoints::NameIn;
 use crate::ingress::gate_of;
+use crate::reference::Reference;
 use crate::service::ServiceSpec;
 
 /// The value of the annotation by which an administrator shares all that an object has.
@@ -252,16 +253,19 @@ impl Write<'_> {
                 let is_felt = *namespace == self.name.0 || (own.request.is_none() && other.request.is_none());
                 is_felt.then(|| {
                     format!(
-                        "Service {namespace}/{name} has the fixed address {address} too, and only one gets its traffic"
+                        "{} has the fixed address {address} too, and only one gets its traffic",
+                        Reference::service(namespace, name)
                     )
                 })
             }
             Asset::Host(_) if meets_confined && (self.may_write_in)(namespace) => Some(format!(
-                "Ingress {namespace}/{name} of a namespace's user has the {} too; it keeps its paths there only if it asked before this Ingress was created",
+                "{} of a namespace's user has the {} too; it keeps its paths there only if it asked before this Ingress was created",
+                Reference::ingress(namespace, name),
                 other.asset
             )),
             Asset::Network(network) if meets_confined && (self.may_write_in)(namespace) => Some(format!(
-                "Service {namespace}/{name} of a namespace's user loses its names in the shared network {network}"
+                "{} of a namespace's user loses its names in the shared network {network}",
+                Reference::service(namespace, name)
             )),
             _ => None,
         }

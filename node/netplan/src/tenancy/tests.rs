@@ -163,7 +163,7 @@ fn after_a_partition_the_earlier_request_has_the_host_whichever_object_is_older(
     let routing = one.routing();
     assert_eq!(Vec::from_iter(routing.certificates.iter().map(|it| &*it.ingress.0)), ["ben"]);
     let lost = "shop.lan is not served by it: another namespace has that host; choose another";
-    assert!(routing.problems.contains(&(name("anna"), lost.to_owned())), "{:?}", routing.problems);
+    assert!(routing.problems.contains(&(name("anna"), lost.to_owned().into())), "{:?}", routing.problems);
     let unchanged = with_certificate(ingress("shop.lan", "/login"), "shop.lan");
     assert_eq!(one.write("anna", "anna", unchanged), Ok(vec![lost.to_owned()]));
 }

@@ -69,7 +69,7 @@ impl Engine for Slow {
         Ok(())
     }
 
-    async fn probe(&self, _: &ContainerRef, action: &ProbeAction, _: Duration) -> Result<Option<String>, String> {
+    async fn probe(&self, _: &ContainerRef, action: &ProbeAction, _: Duration) -> Result<Option<String>, ProbeError> {
         match action {
             ProbeAction::Exec(_) => std::future::pending().await,
             ProbeAction::HttpGet { .. } => Ok(Some("odd".to_owned())),
@@ -178,7 +178,9 @@ async fn probes_do_not_wait_for_hooks_and_a_hook_that_cannot_begin_in_its_time_f
     assert_eq!(timeout(limit, events.recv()).await.unwrap(), Some(seen));
     queue.push(hook(2000, Duration::from_millis(10)));
     match timeout(limit, events.recv()).await.unwrap().unwrap() {
-        RuntimeEvent::Probed { token: 2000, result: Err(why), .. } => assert!(why.contains("64 other hooks")),
+        RuntimeEvent::Probed { token: 2000, result: Err(why), .. } => {
+            assert!(why.to_string().contains("64 other hooks"))
+        }
         other => panic!("{other:?}"),
     }
 }

@@ -4,6 +4,7 @@
 use std::error::Error as _;
 
 use bollard::errors::Error;
+use skein_values::wording::LOGIN;
 
 /// Longer messages are cut, in characters.
 const LENGTH_LIMIT: usize = 600;
@@ -65,7 +66,7 @@ pub(crate) fn of_pull(error: &Error) -> String {
     let description = of(error);
     let has = |words: &[&str]| words.iter().any(|word| description.contains(word));
     if has(&REFUSED) {
-        return format!("its registry has no such image, or asks for a login: {description}");
+        return format!("its registry has no such image, or asks for a {LOGIN}: {description}");
     }
     if has(&UNREACHABLE) {
         return format!("its registry cannot be reached from this node: {description}");

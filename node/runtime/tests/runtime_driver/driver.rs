@@ -114,7 +114,7 @@ impl Runtime {
         let timeout = Duration::from_millis(timeout_ms);
         self.handle.act(RuntimeAction::Probe { id: id.clone(), token: 9, action, timeout, is_hook: false });
         match self.event(|event| matches!(event, RuntimeEvent::Probed { .. })).await {
-            RuntimeEvent::Probed { token: 9, result, .. } => result,
+            RuntimeEvent::Probed { token: 9, result, .. } => result.map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

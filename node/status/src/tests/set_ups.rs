@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skein_values::copies::Remedy;
 
 use super::NOW_MS;
 use crate::{About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, Facts, FailingTarget, Fill, Leader, Status};
@@ -109,7 +110,17 @@ fn address(facts: &mut Facts, machine: &str, fault: Option<&str>, is_far: bool) 
 }
 
 fn problem(facts: &mut Facts, reason: &'static str, message: &str) {
-    facts.ingress_problems.push((about("Ingress", "site"), reason, message.to_owned()));
+    let problem = crate::IngressProblem { reason, message: message.to_owned(), is_withheld: false };
+    facts.ingress_problems.push((about("Ingress", "site"), problem));
+}
+
+fn withhold(facts: &mut Facts, message: &str) {
+    let problem = crate::IngressProblem { reason: "IngressInvalid", message: message.to_owned(), is_withheld: true };
+    facts.ingress_problems.push((about("Ingress", "site"), problem));
+}
+
+fn advise(facts: &mut Facts, remedy: Remedy) {
+    facts.remedies = facts.of_kind(CLAIM).map(|(it, _)| ((it.namespace.clone(), it.name.clone()), remedy)).collect();
 }
 
 fn waits(facts: &mut Facts, reason: &str) {
@@ -143,7 +154,7 @@ const BROKEN: &[SetUp] = &[
     ("An Ingress names no Service", |facts| problem(facts, "IngressInvalid", "there is no Service api; create it")),
     ("An Ingress asks for a login", |facts| {
         let why = "it is not served, because skein cannot honour skein.dev/auth-tls-secret; remove the annotation to serve it without";
-        problem(facts, "IngressInvalid", why);
+        withhold(facts, why);
     }),
     ("A certificate has expired", |facts| {
         problem(facts, "CertificateProblem", "the certificate in Secret site-tls has expired");
@@ -196,6 +207,7 @@ const BROKEN: &[SetUp] = &[
     }),
     ("All copies of a volume were removed", |facts| {
         let message = "its copies are on h3, which left the cluster. Give them up with `kubectl delete pvc data`";
+        advise(facts, Remedy::Delete);
         let lost = json!({"type": "Lost", "status": "True", "message": message});
         object(facts, CLAIM)["status"] = json!({"phase": "Lost", "conditions": [lost]});
     }),
@@ -331,4 +343,12 @@ fn a_workload_says_how_far_its_image_is() {
         checkup(facts, "h1").pulls.insert("web:1".into(), "1.0 MB of 2.0 MB".into());
     });
     assert_eq!(status.workloads[0].word, "getting its image (1.0 MB of 2.0 MB)");
+}
+
+#[test]
+fn visitors_troubles_in_any_words() {
+    let withheld = status_after(|facts| withhold(facts, "reworded"));
+    assert!(withheld.troubles.iter().any(|trouble| trouble.title.contains("is withheld")));
+    let reserved = status_after(|facts| close(facts, &["h1", "h2"], 22, "reworded"));
+    assert!(reserved.troubles.iter().any(|trouble| trouble.advice.starts_with("No Service gets that port")));
 }

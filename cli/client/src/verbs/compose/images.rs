@@ -101,7 +101,7 @@ async fn inspect(client: &Client, namespace: &str, one: &Image) -> Result<BTreeS
     let failure = match told.map(|mut told| serde_json::from_value(told["volumes"].take())) {
         Ok(Ok(volumes)) => return Ok(volumes),
         Ok(Err(_)) => Failure::new("this node has no engine that could tell"),
-        Err(failure) => failure,
+        Err(error) => error.failure,
     };
     let ask = ["image", "inspect", "--format={{json .Config}}", "--", name];
     let mut config = docker(&ask).await;
@@ -141,7 +141,7 @@ pub(super) async fn declared(
 
 async fn pull_one(client: &Client, namespace: &str, name: &str, arrived: &mut Arrived) -> Result<(), Failure> {
     let before = Stock::of(client, namespace, name).await?.ids();
-    Box::pin(image::fetch(client, namespace, name, "Always")).await?;
+    Box::pin(image::fetch(client, namespace, name, "Always")).await.map_err(|error| error.failure)?;
     let after = Stock::of(client, namespace, name).await?.ids();
     arrived.extend(pulled(&before, &after).map(|id| (familiar(name), id)));
     Ok(())

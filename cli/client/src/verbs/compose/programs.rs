@@ -43,7 +43,7 @@ pub(super) async fn current(
         }
         match told {
             Ok(told) => drop(programs.insert(name, told["program"].as_str().map(str::to_owned))),
-            Err(failure) if is_missing(client, cluster, &name, &failure).await => {
+            Err(image::FetchError { failure, is_foreign }) if is_missing(client, cluster, &name, is_foreign).await => {
                 return Err(Failure::new(format!("{}: {failure}", one.service))
                     .next("no service was changed; check the image's name, and that its registry answers"));
             }
@@ -55,9 +55,9 @@ pub(super) async fn current(
 }
 
 /// Whether a pod would fail as this node has. A user may lack the right to ask, and an image may be for the other machines.
-async fn is_missing(client: &Client, cluster: &Cluster, name: &str, failure: &Failure) -> bool {
+async fn is_missing(client: &Client, cluster: &Cluster, name: &str, is_foreign: bool) -> bool {
     let Ok(stock) = Stock::of(client, &cluster.namespace, name).await else { return false };
-    let is_for_others = cluster.is_mixed() && failure.to_string().contains("is not built for");
+    let is_for_others = cluster.is_mixed() && is_foreign;
     stock.is_empty() && !is_for_others
 }
 

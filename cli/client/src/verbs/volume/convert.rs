@@ -8,6 +8,7 @@ use skein_history::report::List;
 use skein_values::json::elements;
 use skein_values::size;
 use skein_values::volumes::{Conversion, ConvertRequest, Transfer, VolumeUse};
+use skein_values::wording;
 
 use super::{path_of, split};
 use crate::args::ConvertFlags;
@@ -27,7 +28,6 @@ const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(900);
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// The reason of a claim's condition while not all of its copies are whole, and what its message has while one is being made.
 const REPLICATED: &str = "Replicated";
-const COPYING: &str = "copying to";
 /// How long the leader may take to choose the nodes of a new volume's copies.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -93,7 +93,7 @@ pub(crate) async fn is_interrupted(client: &Client, namespace: &str, name: &str)
 
 async fn send(client: &Client, request: &ConvertRequest) -> Result<Conversion, Failure> {
     match client.within(REQUEST_TIMEOUT).post("/skein/v1/convert", &json!(request)).await {
-        Err(ClientError::Refused { code: 404, message, .. }) if !message.contains(&request.name) => {
+        Err(ClientError::Refused { is_unknown_path: true, .. }) => {
             Err(Failure::new("that node's skein converts no volumes").next("upgrade it, and restart its daemon"))
         }
         answer => Ok(serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?),
@@ -188,7 +188,7 @@ pub(crate) async fn await_copies(client: &Client, claim: &str) -> Result<Option<
         let state = condition["message"].as_str().unwrap_or("");
         if condition["status"] == "True" {
             return Ok(Some(state.to_owned()));
-        } else if !state.contains(COPYING) && progress.changed_at.elapsed() > CHOICE_TIMEOUT {
+        } else if !wording::is_copying(state) && progress.changed_at.elapsed() > CHOICE_TIMEOUT {
             warn(&[format!("{claim} has too few copies to survive the loss of a machine; skein status says why")]);
             return Ok(Some(state.to_owned()));
         }

@@ -24,7 +24,7 @@ fn is_held_by_ports(room: &Room<'_>, deployment: Deployment<'_>) -> bool {
     let is_new = |set: &&PodSetView| set.key == *deployment.current;
     let lacks_ports = |set: &PodSetView| {
         let waits = set.slots.iter().any(|slot| slot.pod.is_none());
-        waits && room.explain(&set.spec.template.needs, 0).contains(cause::NO_FREE_PORTS)
+        waits && room.lacks_ports(&set.spec.template.needs)
     };
     let sets = || deployment.replica_sets.iter();
     deployment.spec.strategy.bounds(deployment.spec.replicas).1 == 0

@@ -14,6 +14,7 @@ use skein_netplan::objects::{range_of, subnets};
 use skein_netplan::plan::{Far, PEER_ENDPOINTS_LIMIT, Peer, Plan};
 use skein_netplan::planner::Host;
 use skein_netplan::subnet::{Subnets, address_of_node};
+use skein_values::wording;
 
 use super::Node;
 
@@ -124,13 +125,14 @@ impl Node {
     /// Says that the tunnel does not reach a peer, and what may be in the way.
     pub(super) fn blocked_sentence(&self, peer: &NodeId, port: u16) -> String {
         let (from, to) = (&self.config.name, self.projection.node_name(peer));
+        let blocked = wording::blocked(from, &to);
         let far = &self.network.far.planned;
         if far.contains_key(peer) {
-            format!("every path from {from} to {to} seems blocked, even the stream of their link")
+            format!("every path{blocked}, even the stream of their link")
         } else if !far.is_empty() && self.paths_of(peer).is_none() {
-            format!("UDP {port} from {from} to {to} seems blocked (if a NAT lies between them, upgrade {to})")
+            format!("UDP {port}{blocked} (if a NAT lies between them, upgrade {to})")
         } else {
-            format!("UDP {port} from {from} to {to} seems blocked")
+            format!("UDP {port}{blocked}")
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Tests of events from nodes and clients, and of derived events.
 
-use skein_model::cause::NO_FREE_PORTS;
 use skein_model::objects::data::note;
 use skein_model::rendered::SHOWN_NAME_LEAF;
 use skein_model::status::{ContainerPhase, ContainerStatus};
+use skein_values::wording::NO_FREE_PORTS;
 
 use super::*;
 

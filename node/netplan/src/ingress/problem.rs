@@ -1,0 +1,27 @@
+//! What keeps an Ingress from working as written.
+
+/// One such thing. They sort by their messages.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Problem {
+    /// What is wrong and what to do, as part of a sentence.
+    pub message: String,
+    /// What code decides by.
+    pub kind: ProblemKind,
+}
+
+/// The problems that are treated differently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    /// Its Service does not exist, perhaps only not yet.
+    NoService,
+    /// It answers 503 on purpose.
+    Withheld,
+    /// Any other.
+    Other,
+}
+
+impl From<String> for Problem {
+    fn from(message: String) -> Self {
+        Problem { message, kind: ProblemKind::Other }
+    }
+}

@@ -1,0 +1,140 @@
+//! The words in skein's own messages that code reads. Everywhere else a reason is a type, and its message may be reworded freely.
+//!
+//! There are two excuses for being here, and a new reason has neither:
+//!
+//! 1. Nodes up to version 0.4 send only the sentence, where later ones add a field. See [`fallback`].
+//! 2. A released format has room only for the sentence: the reports of pods, nodes and the leader, which are positional, and the
+//!    conditions that the API shows. Whoever writes such a sentence takes the words from here.
+//!
+//! Other releases write and read these words too, so they never change. The tests have them as they were released.
+
+/// In the scheduler's message, for a host port conflict. As in Kubernetes.
+pub const NO_FREE_PORTS: &str = "node(s) didn't have free ports for the requested pod ports";
+/// Before the name of a quota that has no room for a pod. As in Kubernetes.
+pub const EXCEEDED_QUOTA: &str = "exceeded quota: ";
+/// Before the name of a quota that needs a request or a limit. As in Kubernetes.
+pub const FAILED_QUOTA: &str = "failed quota: ";
+/// How a waiting container's message begins while its pod has no network. As in Kubernetes.
+pub const NO_NETWORK: &str = "Failed to create pod sandbox";
+/// After the name of a missing ConfigMap or Secret. As in Kubernetes.
+pub const NOT_FOUND: &str = "not found";
+/// Before a missing key of one. As in Kubernetes.
+pub const NO_KEY: &str = "couldn't find key";
+/// In the message of a failed pull that credentials may help.
+pub const LOGIN: &str = "login";
+/// In a claim's conditions, before each node that is getting a copy. The page's `volumes.js` reads it too.
+pub const COPYING: &str = "copying to";
+/// Before a path of the host, among the ties that a Compose workload stores.
+pub const PATH_TIE: &str = "the path ";
+
+/// Whether the leader's message about a pod without a node says that host ports are taken.
+#[must_use]
+pub fn lacks_ports(message: &str) -> bool {
+    message.contains(NO_FREE_PORTS)
+}
+
+/// Whether it says that a quota holds the pod back.
+#[must_use]
+pub fn is_over_quota(message: &str) -> bool {
+    message.contains(EXCEEDED_QUOTA) || message.contains(FAILED_QUOTA)
+}
+
+/// Whether a waiting container's message says that its pod has no network.
+#[must_use]
+pub fn lacks_network(message: &str) -> bool {
+    message.starts_with(NO_NETWORK)
+}
+
+/// Whether it says that a ConfigMap, a Secret or a key is missing.
+#[must_use]
+pub fn lacks_source(message: &str) -> bool {
+    message.contains(NOT_FOUND) || message.contains(NO_KEY)
+}
+
+/// Whether it says that the pull may need credentials.
+#[must_use]
+pub fn may_need_login(message: &str) -> bool {
+    message.contains(LOGIN)
+}
+
+/// Whether a claim's condition says that a copy is being made.
+#[must_use]
+pub fn is_copying(message: &str) -> bool {
+    message.contains(COPYING)
+}
+
+/// The path that a tie is about, if it is about one.
+#[must_use]
+pub fn path_of_tie(tie: &str) -> Option<&str> {
+    tie.strip_prefix(PATH_TIE)
+}
+
+/// What follows the name of a path in a node's report that its tunnel does not reach another.
+#[must_use]
+pub fn blocked(from: &str, to: &str) -> String {
+    format!(" from {from} to {to} seems blocked")
+}
+
+/// That sentence, among those of a node's condition.
+#[must_use]
+pub fn find_blocked<'a>(message: &'a str, from: &str, to: &str) -> Option<&'a str> {
+    let fragment = blocked(from, to);
+    message.split("; ").find(|sentence| sentence.contains(&fragment))
+}
+
+/// For what comes without its typed reason.
+pub mod fallback {
+    use crate::copies::Remedy;
+
+    /// In the error of a read that no copy can serve. A volume's worker passes its errors on as text.
+    pub const SEE_CHECK: &str = "see `skein volume check`";
+
+    /// What helps with a problem of a replicated volume.
+    #[must_use]
+    pub fn remedy(problem: &str) -> Remedy {
+        if problem.contains("skein volume salvage") {
+            Remedy::Salvage
+        } else if problem.contains("blocks") || problem.contains("skein volume") {
+            Remedy::Check
+        } else {
+            Remedy::Explain
+        }
+    }
+
+    /// Whether a pull has failed because the image is for other architectures.
+    #[must_use]
+    pub fn is_foreign_image(error: &str) -> bool {
+        error.contains("is not built for")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::copies::Remedy;
+
+    #[test]
+    fn released_reports() {
+        assert!(lacks_ports("0/1 nodes are available: 1 node(s) didn't have free ports for the requested pod ports."));
+        assert!(is_over_quota("exceeded quota: q, requested: pods=1, used: pods=3, limited: pods=3"));
+        assert!(is_over_quota("failed quota: q: must specify cpu"));
+        assert!(lacks_network("Failed to create pod sandbox: no veth"));
+        assert!(lacks_source("secret \"s\" not found") && lacks_source("couldn't find key Z in ConfigMap shop/c"));
+        assert!(may_need_login("its registry has no such image, or asks for a login: denied"));
+        assert!(is_copying("1 of 2 copies are whole: h1; copying to h2: 40 %"));
+        assert_eq!(path_of_tie("the path /srv/data"), Some("/srv/data"));
+        let both = "UDP 7311 from a to bb seems blocked; UDP 7311 from a to b seems blocked";
+        assert_eq!(find_blocked(both, "a", "b"), Some("UDP 7311 from a to b seems blocked"));
+    }
+
+    #[test]
+    fn released_fallbacks() {
+        let damaged = "its file system is damaged, and repairing it may lose files; see `skein volume salvage`";
+        assert_eq!(fallback::remedy(damaged), Remedy::Salvage);
+        assert_eq!(fallback::remedy("reading some of its blocks fails, since no copy"), Remedy::Check);
+        assert_eq!(fallback::remedy("no copy that can be reached has it; see `skein volume check`"), Remedy::Check);
+        assert_eq!(fallback::remedy(fallback::SEE_CHECK), Remedy::Check);
+        assert_eq!(fallback::remedy("the disk is full, so writes wait; make room on it"), Remedy::Explain);
+        assert!(fallback::is_foreign_image("it is not built for amd64 but for [arm64]; delete the pod"));
+    }
+}
