@@ -9,8 +9,9 @@ use skein_kube::status::{Problem, Status};
 use skein_model::release::Feature;
 use skein_netplan::endpoints::{Endpoints, NameIn};
 use skein_netplan::exposure::{host_ports_of, ports_of_ingress};
-use skein_netplan::ingress::{NO_SERVICE, Routing, is_served};
+use skein_netplan::ingress::{ProblemKind, Routing, is_served};
 use skein_netplan::lan::{SETTINGS, Settings};
+use skein_netplan::reference::Reference;
 use skein_netplan::service::ServiceSpec;
 
 use super::backend::{Rendered, Stopped};
@@ -71,8 +72,8 @@ fn of_ingress(name: NameIn, ingress: &Value, services: &[Arc<Rendered>], is_earl
         // One that waits, or has an address of its own, gives way.
         let held = &spec.balanced_ports() - &spec.waits_for;
         for (_, port) in held.intersection(&wanted).filter(|_| spec.lan_address.is_none()) {
-            warnings
-                .push(format!("port {port} of the nodes does not lead to it: Service {}/{} has it", other.0, other.1));
+            let holder = Reference::service(&other.0, &other.1);
+            warnings.push(format!("port {port} of the nodes does not lead to it: {holder} has it"));
         }
         if other.0 == name.0 {
             endpoints.service(&other, Some(spec));
@@ -81,6 +82,6 @@ fn of_ingress(name: NameIn, ingress: &Value, services: &[Arc<Rendered>], is_earl
     let unchanged = is_early.then(|| name.clone()).into_iter().collect();
     let routing = Routing::with_unchanged([(name, ingress)], &endpoints, &unchanged);
     let problems = routing.problems.into_iter().map(|(_, problem)| problem);
-    warnings.extend(problems.filter(|problem| !problem.starts_with(NO_SERVICE)));
+    warnings.extend(problems.filter(|problem| problem.kind != ProblemKind::NoService).map(|problem| problem.message));
     warnings
 }

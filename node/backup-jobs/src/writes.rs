@@ -46,7 +46,11 @@ impl Backups {
         notes: Vec<Edit>,
     ) -> std::result::Result<Value, Refusal> {
         let response = self.writer().with_notes(notes).send(verb, &Address::from_path(path), body).await;
-        response.map_err(|status| Refusal { code: status.code, message: status.message })
+        response.map_err(|status| Refusal {
+            code: status.code,
+            fields: status.fields().map(str::to_owned).collect(),
+            message: status.message,
+        })
     }
 
     /// The same for a workload, with the note that binds its next pods to the images of a record.
@@ -57,7 +61,7 @@ impl Backups {
         body: &Value,
         ran: Value,
     ) -> std::result::Result<Value, Refusal> {
-        let refusal = |error: Error| Refusal { code: 500, message: error.to_string() };
+        let refusal = |error: Error| Refusal { code: 500, message: error.to_string(), fields: Vec::new() };
         let note = record(ran).map_err(refusal)?.note(now_ms());
         let features =
             self.handle.query(|node, _| node.features()).await.map_err(|error| refusal(Error::other(error)))?;

@@ -91,6 +91,8 @@ pub struct Refusal {
     pub code: u16,
     /// The API's message.
     pub message: String,
+    /// The paths of the fields that it finds invalid.
+    pub fields: Vec<String>,
 }
 
 /// A new copy of a replicated volume. Dropped unfinished, it leaves nothing. Its methods block.

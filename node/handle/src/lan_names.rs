@@ -13,6 +13,7 @@ use skein_model::rendered::{ApiRef, Rendered};
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{self, INGRESS_KIND};
 use skein_netplan::plan::Reach;
+use skein_netplan::reference::Reference;
 use skein_netplan::service::{SERVICE_KIND, ServiceSpec};
 use skein_wire::{LAN_NAME, PHONE_OFFERS};
 
@@ -112,8 +113,12 @@ fn decide(mut requests: Vec<NameRequest>, nodes: &BTreeSet<String>) -> Names {
             _ if nodes.contains(&name) => Some("a node has that name".to_owned()),
             Some((INGRESS_KIND, _)) if owner.0 == INGRESS_KIND => continue,
             Some((kind, (namespace, own))) => {
-                let kind = kind.split('.').next().unwrap_or_default();
-                Some(format!("{kind} {namespace}/{own} has had the name for longer"))
+                let holder = if *kind == INGRESS_KIND {
+                    Reference::ingress(namespace, own)
+                } else {
+                    Reference::service(namespace, own)
+                };
+                Some(format!("{holder} has had the name for longer"))
             }
             None => None,
         };

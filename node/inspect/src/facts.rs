@@ -19,7 +19,8 @@ use skein_model::rendered::{ApiRef, rfc3339};
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::INGRESS_KIND;
 use skein_status::drill::Forecast;
-use skein_status::{Backups, Checkup, FailingTarget, MAX_TROUBLES, MergedValue, SiteFacts};
+use skein_status::{Backups, Checkup, FailingTarget, IngressProblem, MAX_TROUBLES, MergedValue, SiteFacts};
+use skein_values::copies::Remedy;
 use skein_wire::{LeaderInfo, PeerInfo};
 
 use crate::peers::{leader, peers};
@@ -37,8 +38,10 @@ pub struct Overview {
     pub conflicts: Vec<(ApiRef, String, Vec<MergedValue>)>,
     /// The custom kinds that have objects, with or without a definition; also that of definitions.
     pub custom_kinds: Vec<Kind>,
-    /// What is wrong with Ingresses on every node alike: the reason of its event, and its message.
-    pub ingress_problems: Vec<(ApiRef, &'static str, String)>,
+    /// What is wrong with Ingresses on every node alike.
+    pub ingress_problems: Vec<(ApiRef, IngressProblem)>,
+    /// What helps each replicated claim that is lost or has a problem, by namespace and name.
+    pub remedies: BTreeMap<(String, String), Remedy>,
     /// The Ingresses that no other controller serves.
     pub served_ingresses: BTreeSet<NameIn>,
     /// What the live nodes have found out, by name.
@@ -121,7 +124,12 @@ fn overview(node: &Node, now: Now, proxy: &Report, custom_kinds: Vec<Kind>) -> O
         proxy.problems.iter().filter(|problem| !problem.is_expected && problem.reason != Problem::PORT_IN_USE);
     let problems = problems.map(|problem| {
         let (namespace, name) = problem.ingress.clone();
-        (ApiRef { kind: Kind::new(INGRESS_KIND), namespace, name }, problem.reason, problem.message.clone())
+        let shown = IngressProblem {
+            reason: problem.reason,
+            message: problem.message.clone(),
+            is_withheld: problem.is_withheld,
+        };
+        (ApiRef { kind: Kind::new(INGRESS_KIND), namespace, name }, shown)
     });
     let alive = node.alive().iter().filter(|id| node.store().members().is_active(id));
     let checkups =
@@ -148,6 +156,7 @@ fn overview(node: &Node, now: Now, proxy: &Report, custom_kinds: Vec<Kind>) -> O
         conflicts: conflicts.take(MAX_TROUBLES).collect(),
         custom_kinds,
         ingress_problems: problems.collect(),
+        remedies: node.claim_remedies(),
         served_ingresses: node.served_ingresses().into_iter().map(|(_, name, _)| name).collect(),
         checkups: checkups.collect(),
         backups,

@@ -15,7 +15,9 @@ use skein_netplan::address::API_SERVICE;
 use skein_netplan::endpoints::{Endpoints, NameIn, PodFacts};
 use skein_netplan::plan::Protocol;
 use skein_netplan::policy::Policies;
+use skein_netplan::reference::Reference;
 use skein_netplan::service::{ServiceSpec, ServiceType, Target};
+use skein_values::wording;
 
 use goal::Destination;
 
@@ -140,9 +142,8 @@ impl Snapshot {
     /// What two nodes report about the tunnel between them.
     fn cut_between(&self, one: &str, other: &str) -> Vec<String> {
         let complaint = |from: &str, to: &str| {
-            let fragment = format!(" from {from} to {to} seems blocked");
             let findings = network_trouble(self.nodes.get(from)?)?;
-            findings.split("; ").find(|sentence| sentence.contains(&fragment)).map(str::to_owned)
+            wording::find_blocked(findings, from, to).map(str::to_owned)
         };
         if one == other {
             return Vec::new();
@@ -165,7 +166,11 @@ impl NetworkPath<'_> {
     fn to_service(&self, name: &NameIn) -> Vec<String> {
         let endpoints = &self.seen.endpoints;
         let Some(spec) = endpoints.spec(name) else { return Vec::new() };
-        let called = format!("Service {}", self.called(name));
+        let called = if name.0 == self.from.0 {
+            format!("Service {}", name.1)
+        } else {
+            Reference::service(&name.0, &name.1).to_string()
+        };
         if (&*name.0, &*name.1) == API_SERVICE {
             return self.seen.why_isolated(&self.from.1, self.client).into_iter().collect();
         }

@@ -178,8 +178,9 @@ pub(crate) async fn gather(
                 values,
             }));
         }
-        for (ingress, reason, problem) in overview.ingress_problems {
-            facts.ingress_problems.extend(see(&mut rights, &ingress).map(|about| (about, reason, problem)));
+        facts.remedies = overview.remedies;
+        for (ingress, problem) in overview.ingress_problems {
+            facts.ingress_problems.extend(see(&mut rights, &ingress).map(|about| (about, problem)));
         }
         // A failure may name the repository, as its event there does.
         facts.backups = overview.backups.filter(|_| rights.may_list(&EVENTS, "kube-system"));

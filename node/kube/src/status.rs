@@ -307,6 +307,11 @@ impl Status {
         Self::new(422, "Invalid", message).with(details)
     }
 
+    /// The paths of the fields that its causes are about.
+    pub fn fields(&self) -> impl Iterator<Item = &str> {
+        self.details.iter().flat_map(|details| &details.causes).map(|cause| cause.field.as_str())
+    }
+
     /// 400: the body has unknown or mistyped fields.
     #[must_use]
     pub fn undecodable(resource: &Resource, problems: &[Problem]) -> Self {

@@ -303,6 +303,7 @@ fn inventory(
     for (volume, (problem, _)) in problems {
         let observed = copies.entry(volume.clone()).or_default();
         observed.problem.clone_from(problem);
+        observed.remedy = None;
         observed.has_failed_here = true;
     }
     Inventory { key: host.public_key(), copies }

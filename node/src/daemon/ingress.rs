@@ -17,6 +17,7 @@ use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{INGRESS_KIND, Routing};
 use skein_netplan::plan::{Plan, Protocol};
 use skein_netplan::planner::KEPT;
+use skein_netplan::reference::Reference;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{interval, sleep, timeout};
 use tracing::{info, warn};
@@ -223,7 +224,8 @@ fn taken_ports(plan: Option<&Plan>, published: &BTreeSet<(Protocol, u16)>) -> BT
         let service =
             services.find(|service| service.ports.iter().any(|own| own.on_nodes && is_it(own.protocol, own.port)));
         let is_host_port = plan.iter().flat_map(|plan| &plan.host_ports).any(|own| is_it(own.protocol, own.port));
-        let service = service.map(|service| format!("Service {} has it", service.name));
+        let service = service.and_then(|service| service.name.as_str().split_once('/'));
+        let service = service.map(|(namespace, name)| format!("{} has it", Reference::service(namespace, name)));
         let pod = is_host_port.then(|| "a pod here has it as hostPort".to_owned());
         service
             .or(pod)

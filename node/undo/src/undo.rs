@@ -227,8 +227,8 @@ impl Undo {
         let mut created = writer.create(&collection, &object).await;
         // Another Service may have taken its address or its node ports.
         for _ in ["address", "ports"] {
-            let Err(Status { code: 422, message, .. }) = &created else { break };
-            if built_in != Some(&SERVICES) || !skein_values::allocation::give_up(&mut object, message) {
+            let Err(status @ Status { code: 422, message, .. }) = &created else { break };
+            if built_in != Some(&SERVICES) || !skein_values::allocation::give_up(&mut object, status.fields()) {
                 break;
             }
             warning = Some(format!("{} has another address or node port: {message}", step.name));

@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, header};
 use skein_kube::authorize::{Policy, User};
 use skein_kube::resource::{INGRESSES, NAMESPACES, PODS, Resource, SERVICES};
 use skein_kube::status::Status;
-use skein_netplan::exposure::without_foreign_names;
+use skein_netplan::reference::{ReferenceKind, without_foreign_names};
 
 use crate::access;
 use crate::answer::Answer;
@@ -33,8 +33,9 @@ impl<'a> Rights<'a> {
 
     /// A message without the names of Services and Ingresses that are not visible, such as the one that has a port.
     pub fn see_text(&mut self, text: &str) -> String {
-        without_foreign_names(text, |kind, namespace| {
-            self.may_list(if kind == SERVICES.kind_name { &SERVICES } else { &INGRESSES }, namespace)
+        without_foreign_names(text, |reference| match reference.kind {
+            ReferenceKind::Service => self.may_list(&SERVICES, reference.namespace),
+            ReferenceKind::Ingress => self.may_list(&INGRESSES, reference.namespace),
         })
     }
 }

@@ -117,8 +117,9 @@ async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Re
     };
     // Another Service may have taken its address or node ports since.
     for _ in ["address", "ports"] {
-        let Err(Refusal { code: 422, message }) = &written else { break };
-        if object.kind() != SERVICE || !skein_values::allocation::give_up(&mut value, message) {
+        let Err(Refusal { code: 422, message, fields }) = &written else { break };
+        if object.kind() != SERVICE || !skein_values::allocation::give_up(&mut value, fields.iter().map(String::as_str))
+        {
             break;
         }
         report(format!("warning: {} gets another address or node port: {message}", object.title()));

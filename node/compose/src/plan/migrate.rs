@@ -366,7 +366,7 @@ impl Planner<'_> {
                 // Nothing outside Docker connects to a socket in a volume.
                 let contents = surveyed.as_ref().ok().map(|it| Contents { socket: None, ..it.clone() });
                 match contents.and_then(|contents| self.obstacle(path, &contents)) {
-                    Some(why) => why,
+                    Some((why, next)) => format!("{why}; {next}"),
                     None => return self.add("volume", volume.to_owned(), path, surveyed, wanted),
                 }
             }

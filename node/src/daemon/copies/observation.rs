@@ -1,13 +1,15 @@
 //! Puts what skein-volumes sees of a copy into the core's terms.
 
 use skein_gossip::NodeId;
-use skein_model::copies::{Check, CopyState, Link, Observed, Salvage, Service, Serving};
+use skein_model::copies::{Check, CopyState, Link, Observed, Remedy, Salvage, Service, Serving};
 use skein_model::fitness::coarse;
 use skein_volumes::{LinkState, Observation, State};
 
 /// `has_sums`: whether copies get sums by now.
 pub(super) fn observed(seen: &Observation, has_sums: bool) -> Observed {
     let header = seen.header.as_ref();
+    let unreadable = || header.err().map(|why| (why.clone(), Some(Remedy::Explain)));
+    let (problem, remedy) = problem(seen).or_else(unreadable).unwrap_or_default();
     Observed {
         state: match header.map(|header| header.state) {
             Ok(State::Complete) => CopyState::Complete,
@@ -18,7 +20,8 @@ pub(super) fn observed(seen: &Observation, has_sums: bool) -> Observed {
         epoch: header.map_or(0, |header| header.epoch),
         bytes: seen.bytes,
         serving: seen.serving.as_ref().map(serving),
-        problem: problem(seen).or_else(|| header.err().cloned()).unwrap_or_default(),
+        problem,
+        remedy,
         has_failed_here: seen.serving.as_ref().is_some_and(|serving| serving.failure.is_some()),
         used_bytes: coarse(seen.used_bytes),
         lineage: seen.lineage.clone(),
@@ -28,8 +31,8 @@ pub(super) fn observed(seen: &Observation, has_sums: bool) -> Observed {
     }
 }
 
-/// The worst that is wrong with a service.
-fn problem(seen: &Observation) -> Option<String> {
+/// The worst that is wrong with a service, and its [remedy](Observed::remedy).
+fn problem(seen: &Observation) -> Option<(String, Option<Remedy>)> {
     let serving = seen.serving.as_ref()?;
     let is_full = serving.is_disk_full.then(|| "the disk is full, so writes wait; make room on it".to_owned());
     let bad_blocks = Some(seen.health.bad_blocks()).filter(|count| *count > 0).map(|count| {
@@ -37,7 +40,14 @@ fn problem(seen: &Observation) -> Option<String> {
     });
     let of_copy = serving.links.values().find(|link| !link.problem.is_empty());
     let of_copy = of_copy.map(|link| format!("a copy cannot catch up: {}", link.problem));
-    serving.failure.clone().or_else(|| serving.damage.clone()).or(is_full).or(bad_blocks).or(of_copy)
+    let worst_first = [
+        (serving.failure.clone(), None),
+        (serving.damage.clone(), Some(Remedy::Salvage)),
+        (is_full, Some(Remedy::Explain)),
+        (bad_blocks, Some(Remedy::Check)),
+        (of_copy, None),
+    ];
+    worst_first.into_iter().find_map(|(problem, remedy)| Some((problem?, remedy)))
 }
 
 fn check(seen: &Observation) -> Option<Check> {

@@ -32,10 +32,7 @@ impl Undo {
             let again = subject.plan(&view);
             let remaining = again.steps.iter().filter(|step| plan.steps.iter().any(|made| made.name == step.name));
             undone.pending.extend(remaining.map(|step| format!("{} was changed again at once", step.name)));
-            let is_about_step = |line: &String| plan.steps.iter().any(|step| line.starts_with(&step.name.to_string()));
-            let new =
-                again.left_alone.into_iter().filter(|line| is_about_step(line) && !plan.left_alone.contains(line));
-            undone.left_alone.extend(new);
+            undone.left_alone.extend(plan.newly_left_alone(&again));
         }
         undone.whole = Some(undone.pending.is_empty() && undone.left_alone.is_empty() && undone.missing.is_empty());
         Ok(())

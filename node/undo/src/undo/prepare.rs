@@ -120,7 +120,7 @@ impl Undo {
             snapshots: view.history.earlier_data(subject.operation, &plan),
             operation: subject.item,
             steps: plan.steps.iter().map(Into::into).collect(),
-            left_alone: plan.left_alone.clone(),
+            left_alone: plan.left_alone_messages(),
             missing: plan.missing.clone(),
             warnings,
             done: false,
