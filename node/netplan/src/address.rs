@@ -153,28 +153,28 @@ impl ServiceAllocator {
             let own = spec["clusterIP"].as_str().filter(|own| !own.is_empty());
             own.or(first).unwrap_or_default().to_owned()
         };
-        let (had, asked) = (text(old), text(spec));
-        if !had.is_empty() && (asked.is_empty() || asked == had) {
+        let (had, requested) = (text(old), text(spec));
+        if !had.is_empty() && (requested.is_empty() || requested == had) {
             return Ok(had);
         }
         if !had.is_empty() {
-            return Err(Refusal::new("spec.clusterIPs[0]", asked, "may not change once set"));
+            return Err(Refusal::new("spec.clusterIPs[0]", requested, "may not change once set"));
         }
-        if asked == "None" {
-            return Ok(asked);
+        if requested == "None" {
+            return Ok(requested);
         }
         let services = range.services();
         let refuse = |why: String| {
-            let why = format!("failed to allocate IP {asked}: {why}");
-            Err(Refusal::new("spec.clusterIPs", json!([asked]), why))
+            let why = format!("failed to allocate IP {requested}: {why}");
+            Err(Refusal::new("spec.clusterIPs", json!([requested]), why))
         };
-        if asked.is_empty() {
+        if requested.is_empty() {
             let free = self.free_address(&services, name).map(|address| address.to_string());
             return free.ok_or_else(|| Refusal::new("spec.clusterIP", "", "range is full"));
         }
-        match asked.parse::<Ipv4Addr>() {
+        match requested.parse::<Ipv4Addr>() {
             Ok(address) if is_usable(&services, address, name) => match self.holder(&address, name) {
-                None => Ok(asked),
+                None => Ok(requested),
                 Some(_) => refuse("provided IP is already allocated".to_owned()),
             },
             _ => refuse(format!("provided IP is not in the valid range. The range of valid IPs is {services}")),

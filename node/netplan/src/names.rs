@@ -107,8 +107,9 @@ impl Zone {
         let is_free = |name: &&String| endpoints.spec(&(namespace.clone(), name.as_str().into())).is_none();
         let further = service.names.iter().filter(is_free).map(|name| within(name));
         let mut called: Vec<String> = std::iter::once(whole.clone()).chain(further).collect();
-        let is_its = |network: &&String| losses.of_object(name).all(|lost| *lost != Asset::Network((*network).clone()));
-        for network in service.networks.iter().filter(is_its) {
+        let is_kept =
+            |network: &&String| losses.of_object(name).all(|lost| *lost != Asset::Network((*network).clone()));
+        for network in service.networks.iter().filter(is_kept) {
             let labels = service.names.iter().map(String::as_str).chain([&**own]);
             called.extend(labels.map(|label| format!("{label}.{network}.{SHARED}.{ZONE}")));
         }

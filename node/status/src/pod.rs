@@ -13,9 +13,9 @@ use super::{Facts, State};
 /// For how long after a crash a container that runs again still counts as crashing, in milliseconds.
 const CRASH_MEMORY_MS: u64 = 60_000;
 /// How long a pod may take to get ready, or to get its volumes, before it needs a look, in milliseconds.
-const START_PATIENCE_MS: u64 = 120_000;
+const START_TIMEOUT_MS: u64 = 120_000;
 /// The same for one that names no obstacle: a large image and init containers take their time.
-const SILENT_PATIENCE_MS: u64 = 600_000;
+const SILENT_TIMEOUT_MS: u64 = 600_000;
 
 /// How a pod is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Health {
         }
         let (scheduled, ready) = (condition(pod, "PodScheduled"), condition(pod, "Ready"));
         let since = ready["lastTransitionTime"].as_str().or(pod["metadata"]["creationTimestamp"].as_str());
-        let is_late = since.and_then(parse_rfc3339).is_some_and(|since_ms| now_ms > since_ms + START_PATIENCE_MS);
+        let is_late = since.and_then(parse_rfc3339).is_some_and(|since_ms| now_ms > since_ms + START_TIMEOUT_MS);
         // Before the containers, which were killed for it. The missing majority is a trouble of its own.
         match text(&status["reason"]) {
             "WaitingForLease" if facts.leader.as_ref().is_some_and(|leader| !leader.quorate) => {
@@ -98,7 +98,7 @@ impl Health {
             return Health { detail, ..Health::plain(State::Busy, PULLS) };
         }
         let taken_on_ms = parse_rfc3339(text(&ready["lastTransitionTime"]));
-        let is_stuck = taken_on_ms.is_some_and(|since_ms| now_ms > since_ms + SILENT_PATIENCE_MS);
+        let is_stuck = taken_on_ms.is_some_and(|since_ms| now_ms > since_ms + SILENT_TIMEOUT_MS);
         let mut waiting = containers(pod).map(|container| text(&container["state"]["waiting"]["message"]));
         match waiting.find(|message| !message.is_empty()) {
             _ if ready["status"] == "True" => Health::plain(State::Ok, "ready"),

@@ -48,8 +48,8 @@ fn a_service_has_the_address_that_its_name_leads_to_and_the_next_one_if_that_is_
 #[test]
 fn an_address_that_is_asked_for_must_be_free_and_one_of_those_that_services_have() {
     let mut book = ServiceAllocator::default();
-    let asks = |address: &str| json!({"clusterIP": address, "ports": [{"port": 80}]});
-    let taken = given(&book, "web", &asks("10.191.0.9")).unwrap();
+    let requesting = |address: &str| json!({"clusterIP": address, "ports": [{"port": 80}]});
+    let taken = given(&book, "web", &requesting("10.191.0.9")).unwrap();
     book.note(&key("web"), Some((Hlc(1), &taken)));
     for (address, why) in [
         ("10.191.0.9", "provided IP is already allocated"),
@@ -58,10 +58,14 @@ fn an_address_that_is_asked_for_must_be_free_and_one_of_those_that_services_have
         ("fd00::1", "provided IP is not in the valid range. The range of valid IPs is 10.191.0.0/16"),
     ] {
         let described = format!("spec.clusterIPs: [\"{address}\"]: failed to allocate IP {address}: {why}");
-        assert_eq!(given(&book, "b", &asks(address)), Err(vec![described]));
+        assert_eq!(given(&book, "b", &requesting(address)), Err(vec![described]));
     }
-    assert_eq!(given(&book, "b", &asks("None")).unwrap()["spec"]["clusterIPs"], json!(["None"]));
-    assert_eq!(address(&given(&book, "web", &asks("10.191.0.9")).unwrap()), Ipv4Addr::new(10, 191, 0, 9), "its own");
+    assert_eq!(given(&book, "b", &requesting("None")).unwrap()["spec"]["clusterIPs"], json!(["None"]));
+    assert_eq!(
+        address(&given(&book, "web", &requesting("10.191.0.9")).unwrap()),
+        Ipv4Addr::new(10, 191, 0, 9),
+        "its own"
+    );
 }
 
 #[test]
@@ -92,8 +96,8 @@ fn ports_of_the_nodes_are_given_alike_for_two_protocols_and_checked_when_they_ar
     let ports: Vec<u16> = elements(&dns["spec"]["ports"]).filter_map(|port| number(&port["nodePort"])).collect();
     assert!(ports[0] == ports[1] && NODE_PORTS.contains(&ports[0]));
     book.note(&key("dns"), Some((Hlc(1), &dns)));
-    let asks = |port: u16| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
-    let why = |port: u16| given(&book, "web", &asks(port)).unwrap_err().remove(0);
+    let requesting = |port: u16| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
+    let why = |port: u16| given(&book, "web", &requesting(port)).unwrap_err().remove(0);
     assert!(why(ports[0]).ends_with("provided port is already allocated"), "{}", why(ports[0]));
     assert!(why(80).ends_with("The range of valid ports is 30000-32767"), "{}", why(80));
     let none = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": [{"port": 80}]});

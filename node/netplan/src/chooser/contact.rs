@@ -294,7 +294,7 @@ impl Contact {
             }
             let is_first_miss = is_in_turn && path.is_first_miss();
             let ticket = Ticket { run: own.run, path: path.id, sequence: self.sequence + 1, sent: now };
-            path.ask(now, ticket.sequence, is_in_turn);
+            path.note_probe(now, ticket.sequence, is_in_turn);
             self.send(own, way, Body::Ping(ticket));
             if is_first_miss && let Way::Relay(relay) = way {
                 own.suspects.insert(relay);

@@ -40,7 +40,7 @@ pub(super) struct Path {
     pub(super) saw: Option<SocketAddr>,
     /// The pings sent in turn since the last answer, and when the last of them was.
     unanswered: u32,
-    asked: Option<Duration>,
+    probed: Option<Duration>,
     /// The sequence numbers of the last ping, and of the last one that was answered.
     last_sent: u64,
     last_answered: u64,
@@ -59,7 +59,7 @@ impl Path {
             round_trip: Duration::ZERO,
             saw: None,
             unanswered: 0,
-            asked: None,
+            probed: None,
             last_sent: 0,
             last_answered: 0,
         }
@@ -79,7 +79,7 @@ impl Path {
             (false, tries) if tries < EARLY_TRIES || (is_urgent && tries < URGENT_TRIES) => BUSY_INTERVAL,
             (false, _) => IDLE_INTERVAL,
         };
-        self.asked.is_none_or(|asked| now >= asked + wait)
+        self.probed.is_none_or(|probed| now >= probed + wait)
     }
 
     /// Whether it is up and has just missed its first answer, given that it is due.
@@ -101,7 +101,7 @@ impl Path {
 
     /// Takes it for down, and tries it as a new one.
     pub(super) fn restart(&mut self) {
-        (self.is_up, self.unanswered, self.asked) = (false, 0, None);
+        (self.is_up, self.unanswered, self.probed) = (false, 0, None);
     }
 
     pub(super) fn doubt(&mut self) {
@@ -113,9 +113,9 @@ impl Path {
     }
 
     /// Records a ping. One out of turn is no further miss: the answer to the one before may be on its way.
-    pub(super) fn ask(&mut self, now: Duration, sequence: u64, is_in_turn: bool) {
+    pub(super) fn note_probe(&mut self, now: Duration, sequence: u64, is_in_turn: bool) {
         if is_in_turn || self.unanswered == 0 {
-            (self.unanswered, self.asked) = (self.unanswered.saturating_add(1), Some(now));
+            (self.unanswered, self.probed) = (self.unanswered.saturating_add(1), Some(now));
         }
         (self.last_sent, self.is_wanted) = (sequence, false);
     }

@@ -305,7 +305,7 @@ impl<'a> Reader<'a> {
         });
         self.read.wants_tls = self.flag("router.tls") == Some(true);
         self.read.ports = ports.unwrap_or((!self.read.wants_tls, true));
-        let (asked, is_forced) = (self.flag("ssl-redirect"), self.flag("force-ssl-redirect") == Some(true));
+        let (requested, is_forced) = (self.flag("ssl-redirect"), self.flag("force-ssl-redirect") == Some(true));
         // A middleware's name is all that is known of it. Guessing is safe here, since such an Ingress serves nothing.
         let redirects = |one: &Annotation<'_>| {
             one.name == "router.middlewares" && one.value.split(',').all(|name| name.contains("https"))
@@ -315,7 +315,7 @@ impl<'a> Reader<'a> {
             self.unread.retain(|one| !redirects(one));
             self.read.is_withheld = true;
         }
-        self.read.options.to_https = match (self.read.ports, asked) {
+        self.read.options.to_https = match (self.read.ports, requested) {
             _ if is_forced || only_redirects => ToHttps::Always,
             ((false, _), _) => ToHttps::Always,
             ((_, false), _) | (_, Some(false)) => ToHttps::Never,

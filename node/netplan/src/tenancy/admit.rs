@@ -161,12 +161,12 @@ impl Write<'_> {
 
     /// Such a name leads to the nodes, where the Ingress would answer at ports 80 and 443, with a certificate of the cluster.
     fn check_lan_names(&self, added: &[Holding]) -> Result<(), Refusal> {
-        let is_asked_for = |name: &str| {
+        let is_requested = |name: &str| {
             let hosts = [format!("{name}.local"), "*.local".to_owned()].map(Asset::Host);
             added.iter().any(|holding| hosts.contains(&holding.asset))
         };
         let is_foreign = |namespace: &str| !(self.may_write_in)(namespace) && *namespace != *self.name.0;
-        match self.lan_names.iter().find(|(namespace, name)| is_asked_for(name) && is_foreign(namespace)) {
+        match self.lan_names.iter().find(|(namespace, name)| is_requested(name) && is_foreign(namespace)) {
             Some((_, name)) => Err(Refusal::LanName((*name).to_owned())),
             None => Ok(()),
         }
@@ -213,8 +213,8 @@ impl Write<'_> {
         {
             return sibling.request.clone();
         }
-        let asked = Holding { request: Some(fresh.clone()), ..holding.clone() };
-        let rivals: Vec<&Holding> = others.iter().filter(|other| other.rivals(&asked)).collect();
+        let requested = Holding { request: Some(fresh.clone()), ..holding.clone() };
+        let rivals: Vec<&Holding> = others.iter().filter(|other| other.rivals(&requested)).collect();
         if !rivals.is_empty() && rivals.iter().all(|rival| (self.may_write_in)(&rival.object.0)) {
             return None;
         }

@@ -106,8 +106,8 @@ fn a_user_gets_no_path_certificate_or_wildcard_on_another_namespaces_host() {
     side.write(ADMIN, "pages", ingress("*.pages.lan", "/")).unwrap();
     side.write("ben", "ben", ingress("ben.lan", "/")).unwrap();
     for host in ["exam.school.lan", "*.school.lan", "anna.pages.lan", "ben.lan", "*.lan"] {
-        for asked in [ingress(host, "/login"), with_certificate(ingress("anna.lan", "/"), host)] {
-            assert_eq!(side.write("anna", "anna", asked), Err(Refusal::Host(host.to_owned())));
+        for requested in [ingress(host, "/login"), with_certificate(ingress("anna.lan", "/"), host)] {
+            assert_eq!(side.write("anna", "anna", requested), Err(Refusal::Host(host.to_owned())));
         }
     }
     assert_eq!(side.write("anna", "anna", ingress("anna.school.lan", "/")), Ok(Vec::new()));
@@ -229,12 +229,12 @@ fn a_user_keeps_external_addresses_and_adds_none_nor_another_namespaces_on_the_l
     assert_eq!(side.write("anna", "anna", external(json!([at(1), at(2)]))), Err(Refusal::ExternalAddress(at(2))));
     let noted = annotated(json!({}), "skein.dev/lan-address", "10.0.0.53");
     side.write(ADMIN, "dns", noted.clone()).unwrap();
-    for asked in [
+    for requested in [
         noted,
         json!({"spec": {"loadBalancerIP": at(53)}}),
         annotated(json!({}), "metallb.io/loadBalancerIPs", "10.0.0.53"),
     ] {
-        assert_eq!(side.write("ben", "ben", asked), Err(Refusal::LanAddress(at(53))));
+        assert_eq!(side.write("ben", "ben", requested), Err(Refusal::LanAddress(at(53))));
     }
     assert_eq!(side.write("ben", "ben", json!({"spec": {"loadBalancerIP": at(54)}})), Ok(Vec::new()));
 }
