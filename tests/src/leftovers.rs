@@ -3,6 +3,7 @@
 //! started by something that does, is ever killed, by its pid.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, Once};
@@ -22,6 +23,7 @@ use crate::steps::say;
 const PREFIX: &str = "skein-lab-";
 /// The file that makes a directory a lab's: no other is ever removed.
 const CLAIM: &str = "this-is-a-lab";
+const SWEEP_LOCK: &str = "/run/skein-lab.lock";
 /// How often all processes are looked through before survivors are given up on and reported.
 const ROUNDS: u32 = 40;
 
@@ -34,6 +36,8 @@ static WATCH_SIGNALS: Once = Once::new();
 /// # Errors
 /// When the directory cannot be made.
 pub fn make_directory() -> std::io::Result<PathBuf> {
+    // Held until the owner is written, or another lab could take this one for abandoned.
+    let _sweeps = lock_sweeps()?;
     sweep_abandoned();
     WATCH_SIGNALS.call_once(watch_signals);
     let mut labs = lock();
@@ -49,6 +53,16 @@ pub fn make_directory() -> std::io::Result<PathBuf> {
     std::fs::write(directory.join("owner"), process::line_of(Pid::this()).unwrap_or_default())?;
     labs.insert(directory.clone());
     Ok(directory)
+}
+
+/// Until the file is dropped, no lab begins on this machine, and so none takes an abandoned one away.
+///
+/// # Errors
+/// When the lock cannot be made, mostly for want of root.
+pub fn lock_sweeps() -> std::io::Result<File> {
+    let file = File::create(SWEEP_LOCK)?;
+    file.lock()?;
+    Ok(file)
 }
 
 /// Makes `directory` that of a lab which is to outlive this process, once [`release`] is called. Until then it is
@@ -177,7 +191,7 @@ fn sweep_abandoned() {
         if !entry.file_name().to_string_lossy().starts_with(PREFIX) {
             continue;
         }
-        // A directory that has no owner yet is being made right now.
+        // A lab without an owner is meant to stay.
         let Ok(owner) = std::fs::read_to_string(directory.join("owner")) else { continue };
         let pid = owner.split(' ').next().and_then(|pid| pid.parse().ok()).map(Pid::from_raw);
         if !pid.is_some_and(|pid| process::is_line_of(&owner, pid)) {

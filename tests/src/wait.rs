@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::failure::{Failure, Outcome};
 
-/// How long to rest between two looks.
-const REST_MS: u64 = 50;
+/// How long to rest between two looks, at least and at most.
+const MIN_REST: Duration = Duration::from_millis(50);
+const MAX_REST: Duration = Duration::from_millis(500);
 
 /// Looks again and again until `look` succeeds. Returns what it found and how long that took.
 ///
@@ -14,15 +15,22 @@ const REST_MS: u64 = 50;
 pub fn eventually<T>(what: &str, within: Duration, mut look: impl FnMut() -> Outcome<T>) -> Outcome<(T, Duration)> {
     let start = Instant::now();
     loop {
+        let looked = Instant::now();
         match look() {
             Ok(found) => return Ok((found, start.elapsed())),
             Err(reason) if start.elapsed() >= within => {
                 let text = format!("{what}: not within {:.1} s; last look: {reason}", within.as_secs_f64());
                 return Err(Failure::new(text));
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(REST_MS)),
+            Err(_) => std::thread::sleep(rest(looked.elapsed(), start.elapsed(), within)),
         }
     }
+}
+
+/// A look that starts a program takes the processor from what is waited for, so slow looks become rarer as a wait goes on. That adds
+/// at most a tenth to the wait, and nothing to its limit.
+fn rest(look: Duration, waited: Duration, within: Duration) -> Duration {
+    (look * 5).min(waited / 10).min(within.saturating_sub(waited)).clamp(MIN_REST, MAX_REST)
 }
 
 /// Looks until `look` has succeeded at every look for `steady` without a break. Returns how long it took until the
@@ -56,7 +64,7 @@ pub fn settles(
             let text = format!("{what}: not within {:.1} s; last look: {reason}", within.as_secs_f64());
             return Err(Failure::new(text));
         }
-        std::thread::sleep(Duration::from_millis(REST_MS));
+        std::thread::sleep(MIN_REST);
     }
 }
 

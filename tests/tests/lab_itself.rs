@@ -5,7 +5,7 @@
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -152,20 +152,26 @@ fn nothing_left(directory: &Path) -> Outcome<String> {
 }
 
 fn an_interrupted_lab_leaves_nothing() -> Outcome<String> {
-    let (directory, status) = hold_a_lab_and_send(Signal::SIGINT)?;
+    let (directory, holder) = hold_a_lab()?;
+    // Another lab must not do the cleaning for it.
+    let _sweeps = leftovers::lock_sweeps()?;
+    let status = end(holder, Signal::SIGINT)?;
     ensure(status.code() == Some(130), || format!("the interrupted test ended with {status}"))?;
     nothing_left(&directory)
 }
 
 fn a_killed_lab_is_taken_away() -> Outcome<String> {
-    let (directory, _) = hold_a_lab_and_send(Signal::SIGKILL)?;
+    let (directory, holder) = hold_a_lab()?;
+    let sweeps = leftovers::lock_sweeps()?;
+    end(holder, Signal::SIGKILL)?;
     ensure(!leftovers::left_of(&directory).is_empty(), || "the killed lab left nothing to take away".to_owned())?;
+    drop(sweeps);
     drop(Lab::build(0, 1)?);
     nothing_left(&directory)
 }
 
-/// Runs the test that holds a lab in a process of its own, and signals it once the lab stands.
-fn hold_a_lab_and_send(signal: Signal) -> Outcome<(PathBuf, std::process::ExitStatus)> {
+/// Runs the test that holds a lab in a process of its own, until the lab stands.
+fn hold_a_lab() -> Outcome<(PathBuf, Child)> {
     let mut holder = Command::new(std::env::current_exe()?)
         .args(["--ignored", "--exact", TO_BE_INTERRUPTED, "--nocapture"])
         .stdout(Stdio::null())
@@ -174,8 +180,12 @@ fn hold_a_lab_and_send(signal: Signal) -> Outcome<(PathBuf, std::process::ExitSt
     let lines = BufReader::new(holder.stderr.take().ok_or_else(|| Failure::new("no stderr"))?).lines();
     let directory = lines.map_while(Result::ok).find_map(|line| Some(PathBuf::from(line.strip_prefix("lab=")?)));
     let directory = directory.ok_or_else(|| Failure::new("the other test never said where its lab is"))?;
+    Ok((directory, holder))
+}
+
+fn end(mut holder: Child, signal: Signal) -> Outcome<ExitStatus> {
     kill(Pid::from_raw(i32::try_from(holder.id())?), signal)?;
-    Ok((directory, holder.wait()?))
+    Ok(holder.wait()?)
 }
 
 /// After a heal the kernel asks for a lost neighbour's address again once a second.
