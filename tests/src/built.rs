@@ -5,9 +5,8 @@ use std::process::{Command, Stdio};
 
 use crate::failure::{Failure, Outcome, ensure};
 
-/// The features that `tests/support/environment` names. There are no examples; asking for them adds the features of the tests' dependencies.
-const AS_FOR_TESTS: [&str; 3] =
-    ["--workspace", "--features=skein-cli/injected-bugs,skein-netsim/injected-bugs", "--examples"];
+/// The features that `tests/support/environment` names.
+const AS_FOR_TESTS: [&str; 2] = ["--workspace", "--features=skein-workspace-hack/injected-bugs"];
 
 /// The skein of a released commit: what `SKEIN_OLD_BIN` names, or else one that is built from the repository's history and kept.
 ///

@@ -87,7 +87,7 @@ def survive(trial: Trial, name: str, fault: Fault) -> None:
 
 
 def run_trial(trial: Trial, _: argparse.Namespace) -> None:
-    require(BUILT.exists(), f"there is no {BUILT}; run cargo build -p skein-tests --example operator")
+    require(BUILT.exists(), f"there is no {BUILT}; run cargo build-bin lab --example operator")
     trial.give_image({})
     program = shutil.copy(BUILT, trial.scratch / "operator")
     container = {"command": ["/srv/operator"], "volumeMounts": [{"name": "program", "mountPath": "/srv/operator", "readOnly": True}]}
