@@ -73,6 +73,12 @@ pub fn is_long() -> bool {
     std::env::var_os("SKEIN_ROUNDS").is_some()
 }
 
+/// The command that plays one seed of a test again, at the length that it has now.
+pub fn replay_command(seed: u64, test: &str) -> String {
+    let whole = if is_long() { " SKEIN_ROUNDS=1" } else { "" };
+    format!("SKEIN_SEED={seed}{whole} tests/run {test}")
+}
+
 /// Prints a line that is seen even when the test runner keeps the output of tests that hold to itself: how long things took
 /// is wanted then, too.
 pub fn say(text: &str) {

@@ -18,7 +18,7 @@ use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::history::chance::Chance;
 use skein_tests::lab::Lab;
 use skein_tests::registry::shell;
-use skein_tests::steps::{rounds, say};
+use skein_tests::steps::{is_long, replay_command, rounds, say};
 
 mod acts;
 mod apps;
@@ -31,9 +31,10 @@ mod objects;
 use apps::{APPS, App};
 use ledger::{Ledger, Marks};
 
-/// It moves data, uses names again, undoes late, and leaves data in the trash for the end.
+/// It moves data, uses names again, undoes late, and leaves data in the trash for the end. `tests/long` plays it whole.
 const DEFAULT_SEED: u64 = 25;
 const STEPS: usize = 20;
+const SHORT_STEPS: usize = 11;
 /// How often a step is about the same application as the one before, since accidents come in chains.
 const SAME_APP_PERCENT: u64 = 65;
 /// How often a machine has a fault during a step.
@@ -87,11 +88,15 @@ fn every_mark_is_kept_with_helm_compose_and_kubectl() -> Outcome<()> {
     ensure(failures.is_empty(), || failures.join("\n"))
 }
 
+fn step_count() -> usize {
+    if is_long() { STEPS } else { SHORT_STEPS }
+}
+
 /// The acts of one run.
 fn deal(chance: &mut Chance) -> Vec<&'static acts::Card> {
     let mut deck: Vec<_> = acts::DECK.iter().flat_map(|card| std::iter::repeat_n(card, card.count)).collect();
     deck.sort_by_cached_key(|_| chance.between(0, 1 << 32));
-    deck.truncate(STEPS);
+    deck.truncate(step_count());
     deck
 }
 
@@ -106,11 +111,11 @@ fn the_default_seed_deletes_undoes_and_moves_data() {
 /// Plays one seed, and prints how it went. An error is one line.
 fn play_seed(seed: u64) -> Result<(), String> {
     let begun = Instant::now();
-    let repeat = format!("SKEIN_SEED={seed} tests/run claims");
+    let repeat = replay_command(seed, "claims");
     let mut story = Story::begin(seed).map_err(|failure| format!("{repeat}: {failure}"))?;
     match story.play() {
         Ok(summary) => {
-            say(&format!("   seed {seed}, {STEPS} steps, {} s: {summary}", begun.elapsed().as_secs()));
+            say(&format!("   seed {seed}, {} steps, {} s: {summary}", step_count(), begun.elapsed().as_secs()));
             Ok(())
         }
         Err(failure) => {

@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';
 
 import { Visitor, launch } from './browser.mjs';
-import { apiOf, endFaults, run, until } from './lab.mjs';
+import { IS_LONG, apiOf, endFaults, run, until } from './lab.mjs';
 import { MARKUP } from './objects.mjs';
 
 const [outDir, adminLink, viewLink, folder] = process.argv.slice(2);
@@ -176,7 +176,8 @@ const STEPS = [
   ['its file is edited, and the review names a claim that would get no snapshot', update],
   ['one button brings back the old version with its rows, and the old file', takeBack],
   ['a viewer sees the project, and not its file', view],
-  ['the commands that the page and the drill name make it survive', mend],
+  // The short case of converting and migrating is in tests/tests/compose/migrate.rs.
+  ...(IS_LONG ? [['the commands that the page and the drill name make it survive', mend]] : []),
 ];
 
 mkdirSync(folder, { recursive: true });

@@ -26,16 +26,12 @@ SERVER = "trap 'exit 0' TERM; mkdir -p /www; echo $NODE >/www/index.html; httpd 
 def package(commit: str | None, program: Path) -> bytes:
     """The Debian package of a commit, or of the working tree, with a program that is built already."""
     with tempfile.TemporaryDirectory() as name:
-        source, target = Path(name), Path(name) / "target"
-        if not commit:
-            run(ROOT / "cli/package/release", "--program", program, "--formats", "deb", "--fast", "--into", target)
-            return next(target.glob("*.deb")).read_bytes()
-        run("git", "-C", ROOT, "archive", "--output", source / "source.tar", commit)
-        run("tar", "-xf", source / "source.tar", "-C", source)
-        (target / "release").mkdir(parents=True)
-        shutil.copy(program, target / "release/skein")
-        run(source / "cli/package/build", "--no-build", "--fast", "--compress-type=gzip", "--compress-system", env={"CARGO_TARGET_DIR": str(target)})
-        return next((target / "debian").glob("*.deb")).read_bytes()
+        source, target = Path(name) if commit else ROOT, Path(name) / "dist"
+        if commit:
+            run("git", "-C", ROOT, "archive", "--output", source / "source.tar", commit)
+            run("tar", "-xf", source / "source.tar", "-C", source)
+        run(source / "cli/package/release", "--program", program, "--formats", "deb", "--fast", "--into", target)
+        return next(target.glob("*.deb")).read_bytes()
 
 
 def image() -> bytes:

@@ -14,13 +14,14 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use skein_tests::history::chance::Chance;
-use skein_tests::steps::{rounds, say};
+use skein_tests::steps::{is_long, replay_command, rounds, say};
 
 use self::stack::Stack;
 use super::{Cluster, DOCKER_COMPOSE, Failure, Host, Outcome, Path, SKEIN, TIMEOUT, ensure, eventually, form, shell};
 
 const DEFAULT_SEED: u64 = 1;
 const STEPS: usize = 15;
+const SHORT_STEPS: usize = 7;
 const MANUAL: &str = include_str!("../../../docs/apps/compose.md");
 /// What a container sees. It is not ready while it starts or ends.
 const LOOK: &str = r#"test -e /tmp/ready || echo unsettled; echo "host $(hostname)"; echo "version $VERSION"; echo "greeting $GREETING"
@@ -113,6 +114,10 @@ impl Side<'_> {
     }
 }
 
+fn step_count() -> usize {
+    if is_long() { STEPS } else { SHORT_STEPS }
+}
+
 /// Does something on both sides at once.
 fn on_both<T: Send>(sides: [&Side; 2], work: impl Fn(&Side) -> Outcome<T> + Sync) -> Outcome<[T; 2]> {
     std::thread::scope(|scope| {
@@ -202,7 +207,7 @@ impl Story<'_> {
             self.compose(index, "up -d")?;
         }
         self.agree()?;
-        for _ in 0..STEPS {
+        for _ in 0..step_count() {
             self.step()?;
             self.agree()?;
         }
@@ -255,7 +260,7 @@ fn play_seed(cluster: &Cluster, seed: u64, is_last: bool) -> Outcome<BTreeMap<Ro
     let begun = Instant::now();
     let outcome = story.play();
     match &outcome {
-        Ok(()) => say(&format!("   seed {seed}: {STEPS} steps agree, {} s", begun.elapsed().as_secs())),
+        Ok(()) => say(&format!("   seed {seed}: {} steps agree, {} s", step_count(), begun.elapsed().as_secs())),
         Err(failure) => say(&format!("   seed {seed}: {:?}\n{}\n{failure}", story.stacks, story.log.join("\n"))),
     }
     if !is_last {
@@ -277,7 +282,7 @@ fn random_steps_end_as_they_do_with_docker_compose() -> Outcome<()> {
     for seed in first..end {
         match play_seed(&cluster, seed, seed + 1 == end) {
             Ok(allowed) => allowed.into_iter().for_each(|(row, count)| *uses.entry(row).or_default() += count),
-            Err(failure) => failed.push(format!("SKEIN_SEED={seed} tests/run compose::sequences: {failure}")),
+            Err(failure) => failed.push(format!("{}: {failure}", replay_command(seed, "compose::sequences"))),
         }
     }
     let (_, table) =

@@ -30,7 +30,7 @@ const VOTE_PORT: u16 = 31000;
 const RESULT_PORT: u16 = 31001;
 
 pub(super) const STEPS: [(&str, Step); 2] =
-    [("the guestbook keeps what a guest writes", guestbook), ("[long] the voting app counts votes", voting)];
+    [("[long] the guestbook keeps what a guest writes", guestbook), ("[long] the voting app counts votes", voting)];
 
 fn guestbook(cluster: &mut Cluster) -> Outcome<String> {
     for number in MEMBERS {
@@ -54,7 +54,7 @@ fn guestbook(cluster: &mut Cluster) -> Outcome<String> {
     for (number, guest) in MEMBERS.into_iter().zip(["alice", "bob", "carol"]) {
         let writes = client(cluster, OUTSIDE, number, 80);
         let write = || ask(&writes, &format!("/cgi-bin/guestbook?{guest}"));
-        eventually(&format!("the guestbook at h{number}"), PATIENCE, write)?;
+        eventually(&format!("[long] the guestbook at h{number}"), PATIENCE, write)?;
         for reader in MEMBERS {
             let reads = client(cluster, OUTSIDE, reader, 80);
             let look = || {
