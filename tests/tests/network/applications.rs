@@ -54,7 +54,7 @@ fn guestbook(cluster: &mut Cluster) -> Outcome<String> {
     for (number, guest) in MEMBERS.into_iter().zip(["alice", "bob", "carol"]) {
         let writes = client(cluster, OUTSIDE, number, 80);
         let write = || ask(&writes, &format!("/cgi-bin/guestbook?{guest}"));
-        eventually(&format!("[long] the guestbook at h{number}"), PATIENCE, write)?;
+        eventually(&format!("the guestbook at h{number}"), PATIENCE, write)?;
         for reader in MEMBERS {
             let reads = client(cluster, OUTSIDE, reader, 80);
             let look = || {
