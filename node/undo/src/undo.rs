@@ -184,7 +184,7 @@ impl Undo {
         match step.action {
             Action::Create => return self.create(prepared, step).await,
             Action::Change => {
-                self.undoing(step, prepared.notes(step)).patch(&step.address(), &step.patch()).await.map(drop)?
+                self.undoing(step, prepared.notes(step)).patch(&step.address(), &step.patch()).await?;
             }
             Action::Delete => match self.undoing(step, Vec::new()).delete(&step.address(), &json!({})).await {
                 // The collector has taken it with its owner.

@@ -179,7 +179,7 @@ async fn probes_do_not_wait_for_hooks_and_a_hook_that_cannot_begin_in_its_time_f
     queue.push(hook(2000, Duration::from_millis(10)));
     match timeout(limit, events.recv()).await.unwrap().unwrap() {
         RuntimeEvent::Probed { token: 2000, result: Err(why), .. } => {
-            assert!(why.to_string().contains("64 other hooks"))
+            assert!(why.to_string().contains("64 other hooks"));
         }
         other => panic!("{other:?}"),
     }
