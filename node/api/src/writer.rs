@@ -1,6 +1,6 @@
 //! How the daemon and its features read and write objects: through the same authorization, validation and admission as a client.
 //!
-//! What sets such a write apart is the [`Context`] of its [`Writer`]. No header carries that, so no client can claim it.
+//! What sets such a write apart is the context of its [`Writer`]. No header carries that, so no client can claim it.
 
 use std::sync::Arc;
 

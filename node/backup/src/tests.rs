@@ -274,9 +274,9 @@ async fn volumes_return_before_the_workloads_that_use_them() {
     let (shelf, empty) = (Shelf::new().await, Fake::empty());
     shelf.back_up(&Fake::shop(), 0, None).await;
     shelf.restore(&empty, &Selection::Namespace("shop".into())).await.unwrap();
-    let expected = "Create Secret, POST PersistentVolumeClaim, write 0=1, write 2=2, finish, \
-                    GET PersistentVolumeClaim/db-0, PATCH PersistentVolumeClaim/db-0, adopt www=hello, \
-                    POST StatefulSet";
+    let expected = "Create Secret, Create PersistentVolumeClaim, write 0=1, write 2=2, finish, \
+                    Get PersistentVolumeClaim/db-0, Patch PersistentVolumeClaim/db-0, adopt www=hello, \
+                    Create StatefulSet";
     assert_eq!(empty.log.take().join(", "), expected);
     assert!(shelf.restore(&empty, &Selection::Namespace("other".into())).await.is_err());
 }

@@ -1,7 +1,7 @@
 //! Decides which of a person's writes are one operation. The node that takes a request decides, and each change carries the result.
 //!
 //! 1. Requests with one `Kubectl-Session` header are one operation, at whichever nodes they arrive.
-//! 2. Without it, those of one user, tool and computer at one node are, while they follow each other within [`GAP_MS`].
+//! 2. Without it, those of one user, tool and computer at one node are, while they follow each other within `GAP_MS`.
 //! 3. Helm waits for pods between its writes, and a script runs it twice without a pause. But each run has one connection, so that counts.
 
 use std::collections::BTreeMap;
