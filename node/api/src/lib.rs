@@ -53,3 +53,6 @@ pub mod usage;
 pub mod watch;
 pub mod write;
 pub mod writer;
+
+/// The types of requests and responses. Features need no more of the web framework.
+pub use axum::{body, http};

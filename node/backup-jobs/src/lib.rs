@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_api::answer::{Answer, set_content_type};
+use skein_api::body::Body;
 use skein_api::shell::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_api::table::{Access, Route};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use futures::FutureExt as _;
 use serde_json::{Value, json};
 use skein_api::access;
 use skein_api::answer::{Answer, json_answer};
+use skein_api::http::StatusCode;
 use skein_api::shell::{Call, Shell};
 use skein_api::table::{Access, Route, json_reply};
 use skein_handle::Handle;

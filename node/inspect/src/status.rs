@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use serde_json::Value;
 use skein_api::access::visible::Rights;
 use skein_api::admit::stored;
 use skein_api::answer::{Answer, json_answer};
 use skein_api::backend::{ApiRef, Backend, Stopped};
 use skein_api::custom::{catalog, is_missing};
+use skein_api::http::StatusCode;
 use skein_api::shell::{Call, Shell, now_ms};
 use skein_crdt_state::Kind;
 use skein_custom::{Catalog, Definition, Served};

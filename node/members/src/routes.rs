@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use futures::FutureExt as _;
 use serde::Deserialize;
 use serde_json::json;
 use skein_api::answer::{Answer, json_answer, text_answer};
 use skein_api::backend::AdminError;
+use skein_api::http::StatusCode;
 use skein_api::shell::{Call, Shell, now_ms};
 use skein_api::table::{Access, Route};
 use skein_kube::query::Query;

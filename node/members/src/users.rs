@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skein_api::access::authenticate::{ADMIN, ROOT};
 use skein_api::answer::{Answer, json_answer, text_answer};
 use skein_api::backend::ApiRef;
+use skein_api::http::StatusCode;
 use skein_api::shell::{Call, Shell, now_ms};
 use skein_api::writer::{Address, SYSTEM_USER, Writer};
 use skein_api::{access, write};

@@ -5,11 +5,11 @@ mod phone;
 
 use std::sync::Arc;
 
-use axum::http::{HeaderValue, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skein_api::answer::{Answer, bytes_answer};
+use skein_api::http::{HeaderValue, StatusCode};
 use skein_api::shell::{Call, Shell, now_ms};
 use skein_api::table::{Access, CallHandler, Route, json_reply};
 use skein_api::writer::{Address, Writer};

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skein_api::access;
 use skein_api::access::credential::Credential;
 use skein_api::answer::{Answer, json_answer, too_many};
+use skein_api::body::Body;
+use skein_api::http::StatusCode;
 use skein_api::shell::{Call, Origin, Shell, now_ms};
 use skein_api::writer::{Address, SYSTEM_USER, Verb, Writer};
 use skein_kube::resource::CONFIG_MAPS;
@@ -101,7 +101,7 @@ pub(crate) async fn sign_in(api: &Arc<Shell>, origin: Origin, sent: Body) -> Res
         }
         Status::unauthorized()
     };
-    let bytes = axum::body::to_bytes(sent, SIGN_IN_BYTES_LIMIT).await;
+    let bytes = skein_api::body::to_bytes(sent, SIGN_IN_BYTES_LIMIT).await;
     let SignInRequest { code } = body(&bytes.map_err(|_| Status::too_large(SIGN_IN_BYTES_LIMIT))?)?;
     let key = phone::key(&code);
     let offer = edit(api, |offers| offers.remove(&key).ok_or_else(refusal)).await?;

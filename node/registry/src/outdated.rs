@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use serde_json::{Value, json};
 use skein_api::access;
 use skein_api::answer::{Answer, json_answer};
 use skein_api::backend::{ApiRef, Backend, Stopped};
+use skein_api::http::StatusCode;
 use skein_api::shell::{Call, Shell};
 use skein_images::Images;
 use skein_images::outdated::{Started, User};

@@ -9,13 +9,13 @@
 use std::io;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::json;
 use skein_api::access::credential::Credential;
 use skein_api::access::{self, Caller, authenticate};
 use skein_api::answer::{Answer, json_answer};
+use skein_api::body::Body;
+use skein_api::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use skein_api::shell::{Shell, now_ms};
 use skein_api::table::{Handler, Login, Route, Upload};
 use skein_images::{Images, Right, Rights};

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::{Request, Response, StatusCode};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -13,6 +11,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
 use skein_api::audit::AUDIT_FILE;
+use skein_api::body::Body;
+use skein_api::http::{Request, Response, StatusCode};
 use skein_api::metrics::Metrics;
 use skein_api::server::{SOCKET_FILE, Server, listen};
 use skein_api::shell::{Shell, now_ms};
@@ -185,7 +185,7 @@ pub struct Ask<'a> {
 /// A response that was read to its end.
 pub struct Got {
     pub status: StatusCode,
-    pub headers: axum::http::HeaderMap,
+    pub headers: skein_api::http::HeaderMap,
     pub text: String,
 }
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use axum::http::Method;
 use serde_json::{Value, json};
 use skein_api::access::known::RbacSnapshot;
 use skein_api::access::{self, Caller};
 use skein_api::custom::catalog;
 use skein_api::dial::text;
+use skein_api::http::Method;
 use skein_api::shell::{Call, Shell, now_ms};
 use skein_api::writer::{Address, Writer};
 use skein_crdt_state::{Kind, ObjectKey};

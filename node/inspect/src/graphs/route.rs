@@ -1,11 +1,11 @@
 //! `/skein/v1/graphs`: a day's usage of a machine or a claim, from the node that keeps it in memory.
 
-use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skein_api::access;
 use skein_api::answer::{Answer, json_answer};
 use skein_api::backend::ApiRef;
+use skein_api::http::StatusCode;
 use skein_api::logs::id_of_node;
 use skein_api::shell::{Call, Shell};
 use skein_crdt_state::ObjectKey;

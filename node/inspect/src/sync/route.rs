@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use skein_api::answer::{Answer, json_answer};
+use skein_api::http::StatusCode;
 use skein_api::shell::Call;
 use skein_kube::query::Query;
 use skein_kube::status::Status;
