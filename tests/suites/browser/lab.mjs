@@ -24,9 +24,9 @@ export async function until(what, check) {
 }
 
 /** A client of the API behind a relay. */
-export function apiOf(origin, key) {
+export function apiOf(origin, key, moreHeaders = {}) {
   const send = async (method, path, body, type = 'application/json') => {
-    const headers = { authorization: `Bearer ${key}`, 'content-type': type, origin };
+    const headers = { authorization: `Bearer ${key}`, 'content-type': type, origin, ...moreHeaders };
     const answer = await fetch(origin + path, { method, headers, body: body && JSON.stringify(body) });
     const text = await answer.text();
     if (answer.ok && !answer.headers.has('skein-unreachable')) return JSON.parse(text);

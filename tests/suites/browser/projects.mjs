@@ -106,7 +106,9 @@ async function update({ user, api }) {
   assert.ok(!(await user.find('main').textContent()).includes(PASSWORD));
   await user.look('review-project');
 
-  const keep = text => api.patch(`${CORE}/secrets/compose`, { data: { variables: btoa(text) } });
+  // As one operation its two edits cancel out. Seconds apart they would be two updates, which the page offers to take back.
+  const other = apiOf(user.origin, await user.key(), { 'kubectl-session': 'someone-else' });
+  const keep = text => other.patch(`${CORE}/secrets/compose`, { data: { variables: btoa(text) } });
   await keep('OTHER=1');
   await user.press('Update');
   await user.sees('.failure', 'Someone else has updated the project meanwhile');
