@@ -54,6 +54,7 @@ pub struct Operation {
     pub(crate) tool: String,
     /// The start of its node's id.
     pub(crate) node: String,
+    pub(crate) undoes: Option<String>,
     /// What it undid, or why skein made it.
     pub(crate) reason: Option<String>,
     /// By the objects' places in the history.
@@ -73,6 +74,7 @@ impl Operation {
             computer: session.and_then(|session| session.computer.clone()),
             tool: if undone.is_some() { "skein" } else { message.manager }.to_owned(),
             node: session.map_or_else(|| hex::encode(write.node.0), |session| session.node.clone()),
+            undoes: undone.cloned(),
             reason: undone.map(|id| format!("undo of {id}")).or(rollback),
             parts: BTreeMap::new(),
         }

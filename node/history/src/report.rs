@@ -101,6 +101,9 @@ pub struct Item {
     pub summary: String,
     /// What changed.
     pub changes: Vec<Change>,
+    /// For an undo, the id of what it took back. Nodes up to version 0.4 say that only in the summary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<String>,
     /// For the end of a partition, its report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge: Option<Merge>,
@@ -372,6 +375,7 @@ impl History {
             tool: operation.tool.clone(),
             summary: operation.reason.as_ref().map_or_else(|| summary.clone(), |why| format!("{summary} ({why})")),
             changes,
+            undoes: operation.undoes.clone(),
             merge: None,
         })
     }

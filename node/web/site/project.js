@@ -24,7 +24,7 @@ import { projectEntry, readiness } from './workloads.js';
  * @typedef {{ name: string, home?: string, ignore: string[], isPasted: boolean, places: string[] }} Origin
  * @typedef {{ services: Service[], claims: string[], remedies: { text: string, command: string }[], origin?: Origin }} Project
  * @typedef {{ action: string, kind: string, name: string }} Change
- * @typedef {{ id: string, summary: string, merge?: object, changes: Change[] }} Operation
+ * @typedef {{ id: string, summary: string, undoes?: string, merge?: object, changes: Change[] }} Operation
  * @typedef {{ name: string, api: string }} Machine
  */
 
@@ -36,7 +36,7 @@ const SHOWN_OPERATIONS_LIMIT = 5;
 export const RECORD = 'compose';
 /** An address as `skein compose up` prints it: scheme, host, port, path, and a remark. One with `/udp` has no scheme. */
 const ADDRESS = /^(?:(https?):\/\/)?([^:/ ]+)(?::(\d+))?(\/\S*)?( .*)?$/;
-/** How the summary of an undo ends. */
+/** How the summary of an undo ends on a node of version 0.4, which sends no `undoes`. */
 const UNDO_OF = /\(undo of (\w+)\)$/;
 
 /**
@@ -97,7 +97,7 @@ function lastUpdate(operations) {
     const { id, summary, changes } = item;
     if (undone.has(id)) continue;
     if (changes.some(change => isRecord(change) && change.action === 'created')) return undefined;
-    const [, undoes] = UNDO_OF.exec(summary) ?? [];
+    const undoes = item.undoes ?? UNDO_OF.exec(summary)?.[1];
     if (undoes) undone.add(undoes);
     else if (changes.some(change => isRecord(change) || isWorkload(change.kind))) return item;
   }

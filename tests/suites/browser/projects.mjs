@@ -125,7 +125,7 @@ async function update({ user, api }) {
   for (const name of DATABASES) await user.sees('.members li', name, 'notes:2', 'exited with 1');
 }
 
-async function takeBack({ user }) {
+async function takeBack({ user, api }) {
   await user.press('Take back');
   for (const name of DATABASES) {
     await user.sees('#ask li', `notes/${name} returns to its snapshot from`, 'ago');
@@ -139,6 +139,8 @@ async function takeBack({ user }) {
   await serveRows(user);
   for (const name of DATABASES) await user.sees('.members li', name, 'notes:1', 'running');
   await user.seesNo('.top button', 'Take back');
+  const { items } = await api.get('/skein/v1/history?namespace=notes');
+  assert.ok(items.some(({ undoes }) => items.some(({ id }) => id === undoes)), JSON.stringify(items));
   await user.press('Edit');
   assert.equal(await field(user, 'Compose file').inputValue(), FILE);
   assert.equal(await field(user, 'Variables (.env)').inputValue(), variables(1));
