@@ -103,6 +103,9 @@ fn update(
     let owners = owners::owners(resource, &authored);
     let prepared = onto(resource, &current.value, applied, &owners, options)?;
     let mut notes = owners::note_applied(resource, &authored, &owners, &options.manager, &applied.fields)?;
+    if notes.is_empty() && prepared.object["spec"]["replicas"] != current.value["spec"]["replicas"] {
+        notes.extend(owners::note_scaled(&authored, &options.manager, &applied.fields));
+    }
     notes.extend(skein_kube::apply::release::by_force(
         resource,
         (&authored, &owners),

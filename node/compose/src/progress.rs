@@ -291,12 +291,18 @@ fn service(cluster: &Cluster, workload: &Value, name: String) -> Service {
         ports: ports(cluster, workload).iter().map(Port::mapping).collect(),
         is_mixed: summary.fingerprint != fingerprint(workload),
         awaited: awaited.max().unwrap_or(Awaited::Start),
-        patience_s: summary.patience_s,
+        patience_s: summary.patience_s.saturating_add(own.map_or(0, further_timeouts_s)),
         exit_code: current.iter().filter_map(|one| one.exit_code).max(),
         service: name,
         state,
         status,
     }
+}
+
+/// The summary allows for one health check that hangs. In Docker each of them may, and the interval begins only when it has ended.
+fn further_timeouts_s(container: &Value) -> u64 {
+    let number = |field: &str| container["readinessProbe"][field].as_u64().unwrap_or(0);
+    number("timeoutSeconds").saturating_mul(number("failureThreshold").saturating_sub(1))
 }
 
 struct Port {

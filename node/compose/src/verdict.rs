@@ -5,12 +5,15 @@
 //! 2. The project's own [ties](crate::survival) word the reason where they can, since they name its paths and volumes.
 //! 3. The drill says nothing of what has no pod, one that has ended or one on a lost machine, and leaves stops out when there are
 //!    very many. Then the ties decide.
-//! 4. Without the drill, nothing is said to survive.
+//! 4. Without the drill, nothing is said to survive. Nor is a service that is down, or one that could not start elsewhere because
+//!    another is.
+
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skein_status::drill::{Forecast, Stop};
 
-use crate::cluster::{Cluster, is, name_of, summary_of};
+use crate::cluster::{Cluster, is, name_of, needs, summary_of};
 use crate::survival::{self, is_movable, lasting, losses, ties_in};
 
 /// The loss that would stop a workload altogether. One with a lasting cause comes first.
@@ -36,6 +39,29 @@ fn is_drilled(cluster: &Cluster, pod: &Value) -> bool {
     let machine = pod["spec"]["nodeName"].as_str().and_then(|name| cluster.find("Node", name));
     let has_ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
     !has_ended && machine.is_some_and(|machine| is(machine, "Ready"))
+}
+
+/// Rule 4: the workloads that are down or need one that is, each with the one that is down.
+fn outages(cluster: &Cluster) -> BTreeMap<&str, &Value> {
+    let lasting = lasting(cluster);
+    let is_down = |workload: &&&Value| !cluster.pods(name_of(workload)).iter().any(|pod| is_drilled(cluster, pod));
+    let mut outages: BTreeMap<_, _> = lasting.iter().filter(is_down).map(|down| (name_of(down), *down)).collect();
+    for _ in 0..lasting.len() {
+        for workload in &lasting {
+            let mut needed = needs(workload).filter(|(_, until)| *until != "completed");
+            if let Some(down) = needed.find_map(|(name, _)| outages.get(name).copied()) {
+                outages.entry(name_of(workload)).or_insert(down);
+            }
+        }
+    }
+    outages
+}
+
+fn unknown(workload: &Value, down: &Value) -> String {
+    let names = |workload| summary_of(workload).services.join(", ");
+    let subject =
+        if name_of(down) == name_of(workload) { "it".to_owned() } else { format!("it needs {}, which", names(down)) };
+    format!("It is not known whether {} would survive: {subject} is not running.", names(workload))
 }
 
 /// Why a workload would stop, in a sentence. `ties`: what [`survival::ties`] has for it.
@@ -68,16 +94,18 @@ pub fn lines(cluster: &Cluster) -> Vec<String> {
         return vec!["It is not known what would survive the loss of a machine. See: skein drill".to_owned()];
     }
     let tied = survival::ties(cluster);
+    let outages = outages(cluster);
     let mut free = Vec::new();
     let mut objections = Vec::new();
     let mut may_migrate = false;
     for workload in lasting(cluster) {
-        match objection(cluster, workload, tied.get(name_of(workload))) {
-            Some(sentence) => {
-                may_migrate |= is_movable(cluster, workload);
-                objections.push(sentence);
-            }
-            None => free.extend(summary_of(workload).services),
+        if let Some(sentence) = objection(cluster, workload, tied.get(name_of(workload))) {
+            may_migrate |= is_movable(cluster, workload);
+            objections.push(sentence);
+        } else if let Some(down) = outages.get(name_of(workload)) {
+            objections.push(unknown(workload, down));
+        } else {
+            free.extend(summary_of(workload).services);
         }
     }
     free.sort();

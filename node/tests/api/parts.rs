@@ -112,6 +112,10 @@ async fn a_scale_is_applied_beside_what_its_tool_applies_of_the_rest() {
     let WriteOp::Edit { edits, .. } = world.fake.writes().pop().unwrap().op else { panic!("no edit") };
     assert!(edits.iter().any(|edit| &*edit.path == "spec.replicas"), "{edits:?}");
 
+    // It still owns the count after it has applied another.
+    for replicas in [2, 3] {
+        world.request("PATCH", &path).patch(APPLY, &scale(replicas)).send().await;
+    }
     let owners = world.request("GET", WEB).send().await.json()["metadata"]["managedFields"].clone();
     let of_scale: Vec<&Value> =
         owners.as_array().unwrap().iter().filter(|owner| owner["subresource"] == "scale").collect();

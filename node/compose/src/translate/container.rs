@@ -285,7 +285,7 @@ fn times(check: &Value) -> (u64, u64, u64) {
     )
 }
 
-/// After how long Docker would call a service unhealthy at the latest, in seconds.
+/// After how long Docker would call a service unhealthy if at most one check hangs, in seconds.
 pub(super) fn patience_s(service: &Value) -> u64 {
     let check = &service["healthcheck"];
     let (period, timeout, retries) = times(check);

@@ -154,6 +154,9 @@ fn dockers_volumes_are_never_passed_over_and_an_interrupted_import_is_no_data() 
         (world.up(&folder).len(), &world.get("PersistentVolumeClaim", "data")["spec"]["storageClassName"]),
         (0, &json!("copies"))
     );
+    for name in ["db", "migrate", "web"] {
+        world.give_pod(name, &format!("{name}-1"), "attic");
+    }
     assert_eq!(world.verdict(&[]), ["Would survive the loss of a machine: db, migrate, web."]);
 }
 
@@ -219,9 +222,9 @@ fn up_waits_for_what_others_need_and_not_for_an_old_pod() {
     let is_up = |world: &World, name: &str, since_s| {
         progress::services(&world.cluster(), &[name.into()]).unwrap()[0].is_up(false, since_s)
     };
-    // The check's own limit is 4 s, and its result may still be on its way.
-    assert_eq!(is_up(&world, "db", 14), Ok(false));
-    assert_eq!(is_up(&world, "db", 15), Err("db is unhealthy after 14 s: running, not healthy".into()));
+    // The check's own limit is 6 s, if each of three hangs for a second, and its result may still be on its way.
+    assert_eq!(is_up(&world, "db", 16), Ok(false));
+    assert_eq!(is_up(&world, "db", 17), Err("db is unhealthy after 16 s: running, not healthy".into()));
     world.get("Pod", "db-1")["status"]["containerStatuses"][0]["ready"] = true.into();
     assert_eq!(is_up(&world, "db", 5), Ok(true));
     world.get("Pod", "db-1")["metadata"]["annotations"]["compose.skein.dev/hash"] = "old".into();
@@ -232,7 +235,8 @@ fn up_waits_for_what_others_need_and_not_for_an_old_pod() {
         progress::addresses(&world.cluster(), "attic"),
         [["web", "http://192.168.1.1:8080 (or any other machine)"]]
     );
-    assert_eq!(world.verdict(&[("db", false)])[1], "db is tied to shed by the volume data, which has no copy.");
+    let tied = "db is tied to shed by the volume data, which has no copy.";
+    assert!(world.verdict(&[("db", false)]).iter().any(|line| line == tied));
 }
 
 #[test]

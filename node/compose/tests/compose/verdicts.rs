@@ -46,6 +46,29 @@ fn ties_decide_for_what_is_down() {
 }
 
 #[test]
+fn what_is_down_is_not_said_to_survive() {
+    let file = "services:
+      db: {image: a, restart: always}
+      api: {image: a, restart: always, depends_on: [db]}
+      web: {image: a, restart: always, depends_on: [api]}
+      mqtt: {image: a, restart: always}";
+    let mut world = World::default();
+    world.up(&Folder::with(&[("compose.yaml", file)]));
+    for name in ["api", "web", "mqtt"] {
+        world.give_pod(name, &format!("{name}-1"), "attic");
+    }
+    let expected = [
+        "Would survive the loss of a machine: mqtt.",
+        "It is not known whether api would survive: it needs db, which is not running.",
+        "It is not known whether db would survive: it is not running.",
+        "It is not known whether web would survive: it needs db, which is not running.",
+    ];
+    assert_eq!(world.verdict(&[]), expected);
+    world.give_pod("db", "db-1", "attic");
+    assert_eq!(world.verdict(&[]), ["Would survive the loss of a machine: api, db, mqtt, web."]);
+}
+
+#[test]
 fn a_plan_knows_what_the_other_machines_lack() {
     let (_folder, mut world) = running();
     let mut cluster = world.drilled(&[]);

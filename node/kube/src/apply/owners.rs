@@ -182,6 +182,13 @@ pub fn note_applied(
     Ok(edits)
 }
 
+/// Renews the note of a manager that applies through the scale; `None` for any other. A write names its manager without the subresource,
+/// so a new count is that manager's only if the note is as new.
+#[must_use]
+pub fn note_scaled(authored: &Authored, manager: &str, fields: &FieldSet) -> Option<Edit> {
+    manager.ends_with(BY_SCALE).then(|| note(authored, APPLIED, manager, fields))
+}
+
 /// Rejects edits that would exceed the limit on notes.
 pub(super) fn within_limit(resource: &Resource, authored: &Authored, edits: &[Edit]) -> Result<(), Status> {
     for sort in [APPLIED, RELEASED, APPLIED_STATUS] {
