@@ -30,6 +30,8 @@ CHOSEN_BY_SERVER = {"resourceVersion", "continue", "clusterIP", "clusterIPs", "n
 # The end of a list may be said or left out; so may the mark in managedFields that a map itself is owned.
 MEANINGLESS = [("continue", ""), (".", {})]
 ABSENT = "(absent)"
+# A server may have closed a connection that was idle for longer.
+IDLE_SECONDS = 10
 
 
 class Stop(Exception):
@@ -46,10 +48,16 @@ class Server:
         if pair:
             self.tls.load_cert_chain(pair)
 
-    def open(self, method: str, path: str, body: bytes | None = None, headers: Headers | None = None, token: str | None = None) -> Json:
-        tls = self.without_certificate if token else self.tls
-        link = http.client.HTTPSConnection(self.url.hostname or "", self.url.port, context=tls, timeout=70)
-        headers = {"User-Agent": "oracle", "Accept": "application/json", "Connection": "close", **(headers or {})}
+    def open(self, method: str, path: str, body: bytes | None = None, headers: Headers | None = None, token: str | None = None,
+             reuse: bool = False) -> Json:
+        """`reuse`: use the thread's connection. The caller must then read the whole response."""
+        headers = {"User-Agent": "oracle", "Accept": "application/json", **(headers or {})}
+        if reuse and not token:
+            link = LINKS.to(self)
+        else:
+            tls = self.without_certificate if token else self.tls
+            link = http.client.HTTPSConnection(self.url.hostname or "", self.url.port, context=tls, timeout=70)
+            headers["Connection"] = "close"
         if token or self.token:
             headers["Authorization"] = f"Bearer {token or self.token}"
         link.request(method, self.url.path.rstrip("/") + path, body, headers)
@@ -57,6 +65,23 @@ class Server:
         response: Json = link.getresponse()
         response.set_timeout = sock.settimeout
         return response
+
+
+class Links(threading.local):
+    """Each thread's connections. A handshake for each request would take most of a run's time."""
+
+    def __init__(self) -> None:
+        self.open: dict[Server, tuple[http.client.HTTPSConnection, float]] = {}
+
+    def to(self, server: Server) -> http.client.HTTPSConnection:
+        link, used = self.open.get(server, (None, 0.0))
+        if link is None or time.monotonic() - used > IDLE_SECONDS:
+            link = http.client.HTTPSConnection(server.url.hostname or "", server.url.port, context=server.tls, timeout=70)
+        self.open[server] = (link, time.monotonic())
+        return link
+
+
+LINKS = Links()
 
 
 class Webhooks(http.server.ThreadingHTTPServer):
@@ -144,8 +169,11 @@ class Client:
         `managed`, `warnings`: compare managedFields, or the number of Warning headers, too."""
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         headers = {**({} if data is None else {"Content-Type": type}), **(headers or {})}
-        with self.server.open(method, path, data, headers, token) as response:
+        with self.server.open(method, path, data, headers, token, reuse=True) as response:
             text = response.read()
+        # A server that refuses a body without reading it may close the connection.
+        if data and response.status >= 400:
+            LINKS.to(self.server).close()
         try:
             answer = Answer(json.loads(text))
         except (ValueError, TypeError):

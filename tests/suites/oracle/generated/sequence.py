@@ -1,14 +1,11 @@
 """One object's life: requests that are drawn one by one, and sent to both servers."""
 
-import http.client
 import json
 import random
-import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
-from client import Json, Server
+from client import LINKS, Json, Server
 
 from .changes import Change, merge_patch
 from .kinds import METADATA, Kind
@@ -18,8 +15,6 @@ MERGE, STRATEGIC, OPERATIONS = (f"application/{form}-patch+json" for form in ("m
 APPLY = "application/apply-patch+yaml"
 # How often a PUT of what was just read is tried, since Kubernetes' controllers write too.
 RACES = 5
-# A server may have closed a connection that was idle for longer.
-IDLE_SECONDS = 10
 
 
 @dataclass
@@ -43,23 +38,6 @@ class Reply:
     code: int
     body: Json
     warnings: list[str]
-
-
-class Links(threading.local):
-    """Each thread's connections. A handshake for each request would take most of a run's time."""
-
-    def __init__(self) -> None:
-        self.open: dict[Server, tuple[http.client.HTTPSConnection, float]] = {}
-
-    def to(self, server: Server) -> http.client.HTTPSConnection:
-        link, used = self.open.get(server, (None, 0.0))
-        if link is None or time.monotonic() - used > IDLE_SECONDS:
-            link = http.client.HTTPSConnection(server.url.hostname or "", server.url.port, context=server.tls, timeout=70)
-        self.open[server] = (link, time.monotonic())
-        return link
-
-
-LINKS = Links()
 
 
 def send(server: Server, request: Request) -> Reply:
