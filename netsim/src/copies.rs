@@ -1,4 +1,4 @@
-//! A machine's copies of replicated volumes, as `node/volumes` keeps them. A volume's content is the set of writes that it has.
+//! A machine's copies of replicated volumes, as `node/host/volumes` keeps them. A volume's content is the set of writes that it has.
 //!
 //! Workers and receivers outlive the daemon, but not a loss of power. They act in `world/copies.rs`.
 

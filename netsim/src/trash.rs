@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_claims::Stay;
+use skein_retention::Stay;
 use skein_crdt_state::ObjectKey;
 
 /// All that a machine has of claims' data, other than the copies in use.

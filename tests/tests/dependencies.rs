@@ -77,7 +77,7 @@ fn crates_use_only_lower_rows() -> Outcome<()> {
 #[test]
 fn features_are_leaves() -> Outcome<()> {
     let graph = graph()?;
-    for feature in ["ended", "graphs", "inspect", "page", "socket", "undo"] {
+    for feature in ["ended", "graphs", "inspect", "page", "docker-socket", "undo"] {
         assert_eq!(dependents(&graph, feature), BTreeSet::from(["cli", "node"]), "{feature}");
     }
     // The plan of an undo, the sentences of the status, the page's files, Compose, and all that a controller is part of.

@@ -15,7 +15,7 @@ fn the_simulator_holds_no_io() -> Outcome<()> {
 
 #[test]
 fn the_pure_crates_hold_no_io() -> Outcome<()> {
-    // The other pure crates, such as skein-claims, are in the tree of the core.
+    // The other pure crates, such as skein-retention, are in the tree of the core.
     let roots =
         ["skein-admission", "skein-compose", "skein-core", "skein-custom", "skein-kube", "skein-notify", "skein-web"];
     roots.into_iter().try_for_each(no_io_in)

@@ -1,6 +1,6 @@
 //! What the daemons do with the data of deleted claims: they move it to the trash, and drop it from there, as their nodes decide.
 
-use skein_claims::{Reason, Stay};
+use skein_retention::{Reason, Stay};
 use skein_crdt_state::ObjectKey;
 use skein_model::objects::volume_claim;
 

@@ -285,7 +285,7 @@ fn start_services(
         graphs: skein_graphs::Graphs::new(node.clone()),
         inspector: Inspector::new(node.clone(), machine, images.clone(), storage.clone()),
         members: Members::new(node.clone(), running.key_manager.clone(), rotations, running.addresses.clone()),
-        sockets: skein_socket::Sockets::new(node.clone()),
+        sockets: skein_docker_socket::Sockets::new(node.clone()),
         undo,
         witness: WitnessService::new(node.clone(), running.witness.clone()),
         logs: LogServer::new(daemon.clone()),

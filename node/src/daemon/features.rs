@@ -14,7 +14,7 @@ use skein_handle::{Incoming, Registration};
 use skein_images::Images;
 use skein_inspect::Inspector;
 use skein_members::Members;
-use skein_socket::Sockets;
+use skein_docker_socket::Sockets;
 use skein_storage::Storage;
 use skein_undo::UndoService;
 use skein_witness::WitnessService;
@@ -47,7 +47,7 @@ pub(super) fn all() -> Registration<States> {
         .with(skein_inspect::registration(), |states| &states.inspector)
         .with(skein_members::registration(), |states| &states.members)
         .with(skein_registry::registration(), |states| &states.images)
-        .with(skein_socket::registration(), |states| &states.sockets)
+        .with(skein_docker_socket::registration(), |states| &states.sockets)
         .with(skein_storage::registration(), |states| &states.storage)
         .with(skein_undo::registration(), |states| &states.undo)
         .with(skein_witness::registration(), |states| &states.witness)

@@ -28,7 +28,7 @@ pub fn clean_up(config: &DaemonConfig) -> BoxFuture<'_, Result<(), DaemonError>>
         if let Some(host) = copies::open(config, &keys, &cluster) {
             host.shut_down()?;
         }
-        skein_socket::clean_up(dir)?;
+        skein_docker_socket::clean_up(dir)?;
         network::remove(dir).await;
         Ok(())
     })

@@ -1,0 +1,453 @@
+//! A healthy site, broken in one way at a time. The words for each are those of the table in docs/operate/troubleshooting.md.
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use skein_values::copies::Remedy;
+
+use super::NOW_MS;
+use crate::{About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, Facts, FailingTarget, Fill, Leader, Status};
+use crate::{DiskUser, DiskUserKind, Level};
+
+const PAGE: &str = include_str!("../../../../../docs/operate/troubleshooting.md");
+const HOUR_MS: u64 = 3_600_000;
+const CLAIM: &str = "PersistentVolumeClaim";
+
+type SetUp = (&'static str, fn(&mut Facts));
+
+fn about(kind: &str, name: &str) -> About {
+    About { kind: kind.into(), namespace: "default".into(), name: name.into(), path: format!("/{kind}/{name}") }
+}
+
+fn node(number: u8) -> Arc<Value> {
+    let conditions = json!([
+        {"type": "NetworkUnavailable", "status": "False", "reason": "PodNetworkReady"},
+        {"type": "Ready", "status": "True", "reason": "KubeletReady"},
+    ]);
+    let (name, subnet) = (format!("h{number}"), format!("10.160.{number}.0/24"));
+    Arc::new(json!({"metadata": {"name": name}, "spec": {"podCIDR": subnet}, "status": {"conditions": conditions}}))
+}
+
+/// Two machines, and an Ingress that leads to a pod with a volume.
+fn healthy() -> Facts {
+    let owner = |kind: &str, name: &str| json!([{"kind": kind, "name": name, "controller": true}]);
+    let spec = json!({
+        "nodeName": "h1", "containers": [{"name": "app", "ports": [{"name": "http", "containerPort": 8080}]}],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
+    });
+    let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": spec});
+    let pod = json!({
+        "metadata": {"labels": {"app": "web"}, "ownerReferences": owner("ReplicaSet", "web-1")}, "spec": spec,
+        "status": {"phase": "Running", "podIP": "10.160.1.2", "conditions": [{"type": "Ready", "status": "True"}]},
+    });
+    let set = json!({"metadata": {"ownerReferences": owner("Deployment", "web")}, "spec": {"template": template}});
+    let service =
+        json!({"type": "ClusterIP", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http"}]});
+    let path = json!({"path": "/", "backend": {"service": {"name": "web", "port": {"number": 80}}}});
+    let objects = [
+        ("Deployment", "web", json!({"spec": {"replicas": 1, "template": template}})),
+        ("ReplicaSet", "web-1", set),
+        ("Pod", "web-1-a", pod),
+        ("Service", "web", json!({ "spec": service })),
+        ("Ingress", "site", json!({"spec": {"rules": [{"host": "shop.local", "http": {"paths": [path]}}]}})),
+        (CLAIM, "data", json!({"metadata": {"uid": "u"}, "status": {"phase": "Bound"}})),
+    ];
+    let objects = objects.map(|(kind, name, mut value)| {
+        value["metadata"]["name"] = json!(name);
+        value["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+        (about(kind, name), Arc::new(value))
+    });
+    Facts {
+        now_ms: NOW_MS,
+        machine: "h1".into(),
+        leader: Some(Leader { name: "h1".into(), quorate: true }),
+        nodes: vec![node(1), node(2)],
+        objects: objects.into(),
+        with_endpoints: [("default".to_owned(), "web".to_owned())].into(),
+        checkups: ["h1", "h2"].map(|name| (name.to_owned(), Checkup::default())).into(),
+        ..Facts::default()
+    }
+}
+
+fn object<'a>(facts: &'a mut Facts, kind: &str) -> &'a mut Value {
+    Arc::make_mut(&mut facts.objects.iter_mut().find(|(about, _)| about.kind == kind).unwrap().1)
+}
+
+fn checkup<'a>(facts: &'a mut Facts, machine: &str) -> &'a mut Checkup {
+    facts.checkups.get_mut(machine).unwrap()
+}
+
+/// Replaces a condition of the last machine.
+fn condition(facts: &mut Facts, [kind, status, reason, message]: [&str; 4]) {
+    let node = Arc::make_mut(facts.nodes.last_mut().unwrap());
+    let since = "2026-01-01T00:07:00Z";
+    node["status"]["conditions"][usize::from(kind == "Ready")] =
+        json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
+}
+
+fn select(facts: &mut Facts, selector: Value) {
+    object(facts, "Service")["spec"]["selector"] = selector;
+    facts.with_endpoints.clear();
+}
+
+fn dead_end(facts: &mut Facts, policy: Option<String>) {
+    let end = DeadEnd { namespace: "default".into(), service: "web".into(), pod: "web-1-a".into(), port: 8080, policy };
+    checkup(facts, "h1").dead_ends.push(end);
+}
+
+fn close(facts: &mut Facts, machines: &[&str], port: u16, why: &str) {
+    object(facts, "Service")["spec"]["type"] = json!("LoadBalancer");
+    for machine in machines {
+        let closed = ClosedPort { namespace: "default".into(), service: "web".into(), port, why: why.into() };
+        checkup(facts, machine).closed_ports.push(closed);
+    }
+}
+
+/// What a machine says of the Service's own address.
+fn address(facts: &mut Facts, machine: &str, fault: Option<&str>, is_far: bool) {
+    let (service, fault) = (Some(("default".to_owned(), "web".to_owned())), fault.map(str::to_owned));
+    checkup(facts, machine).addresses.push(AddressState { service, fault, is_far, is_vacant: false });
+}
+
+fn problem(facts: &mut Facts, reason: &'static str, message: &str) {
+    let problem = crate::IngressProblem { reason, message: message.to_owned(), is_withheld: false };
+    facts.ingress_problems.push((about("Ingress", "site"), problem));
+}
+
+fn withhold(facts: &mut Facts, message: &str) {
+    let problem = crate::IngressProblem { reason: "IngressInvalid", message: message.to_owned(), is_withheld: true };
+    facts.ingress_problems.push((about("Ingress", "site"), problem));
+}
+
+fn advise(facts: &mut Facts, remedy: Remedy) {
+    facts.remedies = facts.of_kind(CLAIM).map(|(it, _)| ((it.namespace.clone(), it.name.clone()), remedy)).collect();
+}
+
+fn waits(facts: &mut Facts, reason: &str) {
+    let state = json!({"waiting": {"reason": reason, "message": "not found"}});
+    let container =
+        json!({"name": "app", "image": "web:2", "state": state, "lastState": {"terminated": {"exitCode": 3}}});
+    object(facts, "Pod")["status"] = json!({"phase": "Running", "containerStatuses": [container]});
+}
+
+fn back_up(facts: &mut Facts, hours_ago: u64, failure: Option<String>) {
+    let last_good_ms = Some(NOW_MS - hours_ago * HOUR_MS);
+    facts.backups =
+        Some(Backups { every_ms: Some(6 * HOUR_MS), scheduled_ms: 1, last_good_ms, failure, ..Backups::default() });
+}
+
+fn refuse(facts: &mut Facts, at: &str) {
+    let event = json!({"reason": "WriteRefused", "message": "the object is too large", "lastTimestamp": at});
+    facts.refused_writes.push((about("Deployment", "web"), Arc::new(event)));
+}
+
+fn add_webhook(facts: &mut Facts, policy: &str) {
+    let service = json!({"namespace": "default", "name": "guard"});
+    let object = json!({
+        "metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"},
+        "webhooks": [{"failurePolicy": policy, "clientConfig": {"service": service}}],
+    });
+    let about = About { namespace: String::new(), ..about("ValidatingWebhookConfiguration", "guard") };
+    facts.objects.push((about, Arc::new(object)));
+}
+
+fn remove(facts: &mut Facts, kinds: &[&str]) {
+    facts.objects.retain(|(about, _)| !kinds.contains(&about.kind.as_str()));
+    facts.with_endpoints.clear();
+}
+
+const BROKEN: &[SetUp] = &[
+    ("A selector has a typing error", |facts| select(facts, json!({"app": "wbe"}))),
+    ("A Service has no selector", |facts| select(facts, Value::Null)),
+    ("A `targetPort` names no port", |facts| object(facts, "Service")["spec"]["ports"][0]["targetPort"] = json!("www")),
+    ("The program listens on another port", |facts| dead_end(facts, None)),
+    ("A NetworkPolicy admits only pods", |facts| dead_end(facts, Some("own".into()))),
+    ("An Ingress names no Service", |facts| problem(facts, "IngressInvalid", "there is no Service api; create it")),
+    ("An Ingress asks for a login", |facts| {
+        let why = "it is not served, because skein cannot honour skein.dev/auth-tls-secret; remove the annotation to serve it without";
+        withhold(facts, why);
+    }),
+    ("A certificate has expired", |facts| {
+        problem(facts, "CertificateProblem", "the certificate in Secret site-tls has expired");
+    }),
+    ("A LoadBalancer had port 80 first", |facts| {
+        for checkup in facts.checkups.values_mut() {
+            checkup.proxy_ports.insert(80, "Service default/chart has it".into());
+        }
+    }),
+    ("A LoadBalancer comes to port 80 later", |facts| close(facts, &["h1", "h2"], 80, "the Ingress has it")),
+    ("A LoadBalancer asks for port 22", |facts| close(facts, &["h1", "h2"], 22, "it is reserved for this machine")),
+    ("A printer has a LoadBalancer's address", |facts| {
+        address(facts, "h1", Some("no machine is on its network"), true);
+        address(facts, "h2", Some("another device answers for 192.168.1.53, from 02:00:00:00:00:09"), false);
+    }),
+    ("Two `Local` Services share an address", |facts| {
+        address(facts, "h1", Some("no machine on the network of 192.168.1.53 has a pod of each Service there"), false);
+        checkup(facts, "h1").addresses[0].is_vacant = true;
+    }),
+    ("A host's program has the port", |facts| close(facts, &["h2"], 8080, "a process of this machine listens there")),
+    ("The only machine lacks nftables", |facts| {
+        facts.nodes.truncate(1);
+        condition(facts, ["NetworkUnavailable", "True", "NoPodNetwork", "there is no program `nft` on this host"]);
+    }),
+    ("A host's firewall blocks its pods", |facts| checkup(facts, "h1").is_dns_silent = true),
+    ("A host's firewall passes only Services", |facts| checkup(facts, "h1").are_pods_blocked = true),
+    ("A host's firewall keeps visitors out", |facts| {
+        facts.sites.closed_ports = [("h2".into(), [80, 443].into())].into();
+    }),
+    ("A firewall blocks the tunnel", |facts| {
+        condition(facts, ["NetworkUnavailable", "False", "TunnelBlocked", "UDP 7311 from h2 to h1 seems blocked"]);
+    }),
+    ("A pod began before nftables was installed", |facts| {
+        object(facts, "Pod")["status"]["podIP"] = json!("172.17.0.2");
+    }),
+    ("Two sites have one relay", |facts| facts.sites.sole_relay = Some("h1".into())),
+    ("A public machine was upgraded", |facts| checkup(facts, "h2").is_exposed = true),
+    ("A router forwards port 80", |facts| {
+        let ingress = facts.of_kind("Ingress").map(|(about, _)| format!("{}/{}", about.namespace, about.name));
+        checkup(facts, "h1").visited_ingresses = ingress.collect();
+    }),
+    ("Docker is stopped", |facts| {
+        condition(facts, ["Ready", "False", "ContainerRuntimeNotReady", "the engine does not answer"]);
+    }),
+    ("Docker is overloaded", |facts| {
+        condition(facts, ["Slow", "True", "SlowEngine", "its container engine took 20 s to start a container"]);
+    }),
+    ("A machine is off", |facts| condition(facts, ["Ready", "Unknown", "NodeStatusUnknown", ""])),
+    ("Most machines are off", |facts| facts.leader = Some(Leader { name: "h1".into(), quorate: false })),
+    ("A disk fills up", |facts| {
+        let user = |kind, volume: &str, bytes| DiskUser { kind, volume: volume.into(), bytes };
+        checkup(facts, "h2").disk = Some(Fill::new(32 << 30, 96));
+        checkup(facts, "h2").disk_users = DiskUser::largest(vec![
+            user(DiskUserKind::State, "", 9_000_000),
+            user(DiskUserKind::Engine, "", 4_210_000_000),
+            user(DiskUserKind::Volume, "wiki/photos", 26_800_000_000),
+        ]);
+    }),
+    ("No engine was installed", |facts| checkup(facts, "h1").found_no_engine = true),
+    ("A Raspberry Pi has a memory limit", |facts| {
+        checkup(facts, "h1").ignores_memory_limits = true;
+        object(facts, "Pod")["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "64Mi"}});
+    }),
+    ("A volume is full", |facts| checkup(facts, "h1").volumes = [("u".to_owned(), Fill::new(1 << 28, 100))].into()),
+    ("A volume's machine was removed", |facts| {
+        let lost = json!({"type": "Lost", "status": "True", "message": "its data is on h3, which was removed"});
+        object(facts, CLAIM)["status"] = json!({"phase": "Lost", "conditions": [lost]});
+    }),
+    ("All copies of a volume were removed", |facts| {
+        let message = "its copies are on h3, which left the cluster. Give them up with `kubectl delete pvc data`";
+        advise(facts, Remedy::Delete);
+        let lost = json!({"type": "Lost", "status": "True", "message": message});
+        object(facts, CLAIM)["status"] = json!({"phase": "Lost", "conditions": [lost]});
+    }),
+    ("A claim in use is deleted", |facts| {
+        object(facts, CLAIM)["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:09:00Z");
+    }),
+    ("A copy is behind", |facts| {
+        let message = "1 of 2 copies are whole: h1; copying to h2: 40 %";
+        object(facts, CLAIM)["status"]["conditions"] =
+            json!([{"type": "Replicated", "status": "False", "message": message}]);
+    }),
+    ("The backups' disk is full", |facts| back_up(facts, 7, Some("the disk is full".into()))),
+    ("No backup was made", |facts| back_up(facts, 10, None)),
+    ("A restore brought no schedule back", |facts| {
+        facts.backups = Some(Backups { awaits_schedule: true, ..Backups::default() });
+    }),
+    ("A webhook was deleted", |facts| {
+        let (host, why) = ("https://discord.com".into(), "it answers with HTTP status 404".into());
+        facts.failing_targets.push(FailingTarget { id: "5f0c21ab".into(), host, why });
+    }),
+    ("A controller's write is refused", |facts| refuse(facts, "2026-01-01T00:09:00Z")),
+    ("An admission webhook's pods are gone", |facts| add_webhook(facts, "Fail")),
+    ("A database fails over", |facts| {
+        object(facts, "Pod")["metadata"]["creationTimestamp"] = json!("2026-01-01T00:09:55Z");
+        object(facts, "Pod")["status"] = json!({"phase": "Pending", "reason": "WaitingForLease"});
+    }),
+    ("An image's tag is wrong", |facts| waits(facts, "ImagePullBackOff")),
+    ("A program exits at once", |facts| waits(facts, "CrashLoopBackOff")),
+    ("An init container never ends", |facts| {
+        let unready = json!({"type": "Ready", "status": "False", "lastTransitionTime": "2025-12-31T23:00:00Z"});
+        object(facts, "Pod")["status"] = json!({"phase": "Pending", "conditions": [unready]});
+    }),
+];
+
+const WELL: &[SetUp] = &[
+    ("nothing", |_| {}),
+    ("scaled to zero", |facts| {
+        object(facts, "Deployment")["spec"]["replicas"] = json!(0);
+        remove(facts, &["Pod"]);
+    }),
+    ("a Service comes a second before its workload", |facts| {
+        object(facts, "Service")["metadata"]["creationTimestamp"] = json!("2026-01-01T00:09:59Z");
+        remove(facts, &["Pod", "ReplicaSet", "Deployment"]);
+    }),
+    ("no visitor comes to a Service that selects nothing", |facts| {
+        remove(facts, &["Pod", "ReplicaSet", "Deployment", "Ingress"]);
+    }),
+    ("port 443 is taken, and no Ingress has TLS", |facts| {
+        checkup(facts, "h1").proxy_ports.insert(443, "a container here has it".into());
+    }),
+    ("the proxy lacks a port that is closed", |facts| {
+        checkup(facts, "h1").proxy_ports.insert(443, "a container here has it".into());
+        facts.sites.closed_ports = [("h1".into(), [443].into())].into();
+    }),
+    ("a webhook without pods is optional", |facts| add_webhook(facts, "Ignore")),
+    ("a webhook has a ready pod", |facts| {
+        add_webhook(facts, "Fail");
+        facts.with_ready_endpoints.insert(("default".into(), "guard".into()));
+    }),
+    ("no pod has a limit that would be ignored", |facts| checkup(facts, "h1").ignores_memory_limits = true),
+    ("one machine is not on the network of an address", |facts| {
+        address(facts, "h1", Some("no machine is on its network"), true);
+        address(facts, "h2", None, false);
+    }),
+    ("a pod is on its host's network", |facts| {
+        object(facts, "Pod")["spec"]["hostNetwork"] = json!(true);
+        object(facts, "Pod")["status"]["podIP"] = json!("192.168.1.10");
+    }),
+    ("a large disk has room", |facts| checkup(facts, "h1").disk = Some(Fill::new(4 << 40, 92))),
+    ("a backup is running", |facts| back_up(facts, 7, None)),
+    ("a write was refused long ago", |facts| refuse(facts, "2026-01-01T00:07:00Z")),
+];
+
+fn status_after(change: fn(&mut Facts)) -> Status {
+    let mut facts = healthy();
+    change(&mut facts);
+    Status::of(facts)
+}
+
+#[test]
+fn each_broken_set_up_has_the_words_that_the_docs_show() {
+    let mut rows = Vec::new();
+    for (set_up, change) in BROKEN {
+        let troubles = status_after(*change).troubles;
+        let [trouble] = &troubles[..] else { panic!("{set_up}: {troubles:?}") };
+        let command = if trouble.command.is_empty() { "none".to_owned() } else { format!("`{}`", trouble.command) };
+        rows.push(format!("| {set_up} | {} {} | {command} |", trouble.title, trouble.detail));
+    }
+    let table = PAGE.lines().skip_while(|line| !line.starts_with("| Set-up |")).skip(2);
+    let table: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
+    for (row, shown) in rows.iter().zip(&table) {
+        assert_eq!(row.as_str(), *shown);
+    }
+    assert_eq!(rows.len(), table.len());
+}
+
+#[test]
+fn a_user_of_one_namespace_gets_no_advice_for_administrators() {
+    for (set_up, change) in BROKEN {
+        let mut facts = Facts { is_confined: true, ..healthy() };
+        change(&mut facts);
+        for trouble in Status::of(facts).troubles {
+            let said = format!("{} {}", trouble.advice, trouble.command);
+            let beyond = ["sudo ", " -A", "kube-system", " node", "add a machine", "skein remove"];
+            assert!(!beyond.iter().any(|words| said.contains(words)), "{set_up}: {said}");
+        }
+    }
+}
+
+#[test]
+fn a_second_students_port_is_no_error() {
+    let troubles = |labels: Value| {
+        let mut facts = Facts { user_namespaces: ["default".to_owned()].into(), ..healthy() };
+        let service = object(&mut facts, "Service");
+        service["spec"]["type"] = "LoadBalancer".into();
+        service["spec"]["ports"][0]["nodePort"] = 30456.into();
+        service["metadata"]["labels"] = labels;
+        for machine in ["h1", "h2"] {
+            let why = "another Service has it".to_owned();
+            let closed = ClosedPort { namespace: "default".into(), service: "web".into(), port: 80, why };
+            checkup(&mut facts, machine).closed_ports.push(closed);
+        }
+        Status::of(facts).troubles
+    };
+    assert_eq!(troubles(json!({"compose.skein.dev/project": "default"})), []);
+    let [trouble] = &troubles(json!({}))[..] else { panic!() };
+    assert!(trouble.level == Level::Warning && trouble.advice.contains("port 30456"), "{trouble:?}");
+}
+
+#[test]
+fn what_is_meant_or_passes_in_a_moment_is_no_trouble() {
+    for (set_up, change) in WELL {
+        let status = status_after(*change);
+        assert_eq!(status.headline, "All is well.", "{set_up}: {:?}", status.troubles);
+    }
+}
+
+#[test]
+fn the_status_has_the_last_backups_age_and_what_a_policy_must_admit() {
+    assert_eq!(status_after(|facts| back_up(facts, 5, None)).backup, "The last good backup is 5h old.");
+    let trouble = status_after(|facts| dead_end(facts, Some("own".into()))).troubles.remove(0);
+    assert!(trouble.advice.ends_with("10.160.1.1/32 and 10.160.2.1/32."), "{trouble:?}");
+    assert_eq!(trouble.ingresses, ["site"]);
+}
+
+#[test]
+fn volumes_without_a_backup_are_named() {
+    let status = status_after(|facts| {
+        back_up(facts, 5, None);
+        facts.backups.iter_mut().for_each(|backups| backups.uncovered.push(("shop".into(), "films".into())));
+    });
+    assert_eq!(status.backup, "The last good backup is 5h old. No scheduled backup covers volume shop/films.");
+}
+
+#[test]
+fn one_copy_on_one_machine_is_no_trouble() {
+    let status = status_after(|facts| {
+        facts.nodes.truncate(1);
+        object(facts, CLAIM)["status"]["conditions"] = json!([{"type": "Replicated", "status": "False"}]);
+    });
+    assert_eq!(status.troubles, []);
+    assert!(status.summary.ends_with("Until a second machine joins, there is one copy of volume data."), "{status:?}");
+}
+
+#[test]
+fn a_trouble_keeps_its_id_while_its_words_change() {
+    let first = status_after(|facts| problem(facts, "CertificateProblem", "one"));
+    let second = status_after(|facts| problem(facts, "CertificateProblem", "another"));
+    assert_eq!(first.troubles[0].id, second.troubles[0].id);
+}
+
+#[test]
+fn a_pod_on_the_side_without_a_majority_is_not_said_to_start() {
+    let status = status_after(|facts| {
+        facts.leader = Some(Leader { name: "h1".into(), quorate: false });
+        object(facts, "Pod")["status"] = json!({"phase": "Running", "reason": "WaitingForLease"});
+    });
+    assert_eq!((status.workloads[0].word.as_str(), status.troubles.len()), ("waiting for a majority", 1));
+}
+
+#[test]
+fn only_a_probe_that_a_pod_has_is_said_to_fail() {
+    let cases = [
+        ("startupProbe", "It runs, but its startup probe fails."),
+        ("livenessProbe", "Containers with unready status: [app]."),
+    ];
+    for (probe, detail) in cases {
+        let mut facts = healthy();
+        let pod = object(&mut facts, "Pod");
+        pod["spec"]["containers"][0][probe] = json!({});
+        pod["status"]["conditions"][0] =
+            json!({"type": "Ready", "status": "False", "message": "containers with unready status: [app]"});
+        assert_eq!(Status::of(facts).troubles[0].detail, detail);
+    }
+}
+
+#[test]
+fn a_workload_says_how_far_its_image_is() {
+    let status = status_after(|facts| {
+        let waiting = json!({"name": "app", "image": "web:1", "state": {"waiting": {"reason": "ContainerCreating"}}});
+        object(facts, "Pod")["status"] = json!({"phase": "Pending", "containerStatuses": [waiting]});
+        checkup(facts, "h1").pulls.insert("web:1".into(), "1.0 MB of 2.0 MB".into());
+    });
+    assert_eq!(status.workloads[0].word, "getting its image (1.0 MB of 2.0 MB)");
+}
+
+#[test]
+fn visitors_troubles_in_any_words() {
+    let withheld = status_after(|facts| withhold(facts, "reworded"));
+    assert!(withheld.troubles.iter().any(|trouble| trouble.title.contains("is withheld")));
+    let reserved = status_after(|facts| close(facts, &["h1", "h2"], 22, "reworded"));
+    assert!(reserved.troubles.iter().any(|trouble| trouble.advice.starts_with("No Service gets that port")));
+}

@@ -1,0 +1,342 @@
+//! This node's trash of claims' data: what goes in, what comes out for a new claim, and what is dropped. The rules are in
+//! `skein-retention` and `skein_model::objects::volume_claim::trash`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skein_api::backend::PeerStream;
+use skein_api::shell::now_ms;
+use skein_retention::{Fate, Room, Stay};
+use skein_core::node::Node;
+use skein_crdt_state::{ClusterId, ObjectKey};
+use skein_folders::{is_mount_point, size};
+use skein_gossip::Now;
+use skein_handle::core_handle::CoreHandle;
+use skein_handle::peer_calls::{self, CallError, blocking};
+use skein_model::objects::volume_claim::trash::{Entry, Stage};
+use skein_model::objects::volume_claim::{self, VOLUMES_FOLDER};
+use skein_runtime::volumes::markers;
+use skein_volumes::COPIES_FOLDER;
+use tracing::info;
+
+use self::store::{Stored, Trash};
+use super::Warnings;
+use super::conversion::Delivery;
+use crate::Storage;
+
+pub(crate) mod store;
+mod sweep;
+
+/// How often the trash is checked against its bounds.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// The most faults of the trash that the status shows.
+const MAX_FAULTS: usize = 8;
+
+/// What a node is asked. It responds with a list of [`Entry`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// All that it has, with sizes.
+    List,
+    /// What it has of these claims.
+    Find(Vec<ObjectKey>),
+    /// The same, once it has moved their data to the trash if it may. A claim that wants that data is about to be created.
+    Prepare(Vec<ObjectKey>),
+    /// What it has of these claims, live or not, with sizes. From release 4 on.
+    Measure(Vec<ObjectKey>),
+    /// The same, but an error if it could not keep their data for its time once they are deleted. From release 4 on.
+    CheckDisplace(Vec<ObjectKey>),
+}
+
+fn title(claim: &ObjectKey) -> String {
+    format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name())
+}
+
+/// Moves a folder or a copy to the trash beside it. For threads that may block.
+pub fn put(core: &CoreHandle, id: &str, entry: &Entry, source: &Path) -> io::Result<()> {
+    match put_whole(id, entry, source) {
+        // Deleting a claim must stay a way to make room.
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            if sweep::drop_in_place(core, entry, source)? {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        }
+        outcome => outcome,
+    }
+}
+
+/// As [`put`], but on a full disk the data stays in its place.
+fn put_whole(id: &str, entry: &Entry, source: &Path) -> io::Result<()> {
+    let parent = source.parent().ok_or(io::ErrorKind::NotFound)?;
+    Trash::within(parent).put(id, entry, source)?;
+    info!(claim = %entry.claim, "the data of a deleted claim is in the trash");
+    Ok(())
+}
+
+/// The path of a claim's copy or folder, from the data directory.
+pub(crate) fn place_of(claim: &ObjectKey, is_copied: bool, cluster: &ClusterId) -> String {
+    if is_copied { format!("{COPIES_FOLDER}/{}", claim.uid(cluster)) } else { volume_claim::folder(claim, cluster) }
+}
+
+/// The data that is not in the trash yet, of deleted claims and of those in `requested`, with its path from the data directory.
+fn in_place(node: &Node, now: Now, folders: &BTreeSet<String>, requested: &[ObjectKey]) -> Vec<(Entry, String)> {
+    let cluster = node.store().cluster();
+    let of_folder = |name: &String| {
+        let path = format!("{VOLUMES_FOLDER}/{name}");
+        // This node may not have heard of the deletion yet.
+        let has_path =
+            |claim: &&ObjectKey| !node.store().is_over(claim) && volume_claim::folder(claim, &cluster) == path;
+        let claim = node.deleted_claim_of(name).or_else(|| requested.iter().find(has_path).cloned())?;
+        let deleted_ms = node.claim_deleted_ms(now, &claim);
+        Some((Entry::in_place(claim, deleted_ms, None), path))
+    };
+    let of_copy = |entry: Entry| {
+        let path = place_of(&entry.claim, true, &cluster);
+        (entry, path)
+    };
+    folders.iter().filter_map(of_folder).chain(node.copies_in_place(now, requested).into_iter().map(of_copy)).collect()
+}
+
+/// The trash of folders, and that of copies. Their snapshots come before them, since those make room first.
+fn trashes(data_dir: &Path, with_snapshots: bool) -> Vec<Trash> {
+    let parents = [VOLUMES_FOLDER, COPIES_FOLDER].map(|parent| data_dir.join(parent));
+    let snapshots = parents.iter().filter(|_| with_snapshots).map(|parent| Trash::of_snapshots(parent));
+    snapshots.chain(parents.iter().map(|parent| Trash::within(parent))).collect()
+}
+
+/// What this node has of the claims in `requested`, or of all if that is empty. `waiting` is from [`in_place`].
+///
+/// Data moves meanwhile: out of the trash to a new claim, and from there to the trash again. So the places are read in that order.
+fn list(
+    data_dir: &Path,
+    cluster: &ClusterId,
+    requested: &[ObjectKey],
+    mut waiting: Vec<(Entry, String)>,
+    measures: bool,
+) -> io::Result<Vec<(Entry, Option<Stay>)>> {
+    let is_requested = |entry: &Entry| requested.is_empty() || requested.contains(&entry.claim);
+    for trash in trashes(data_dir, true).iter().filter(|_| !requested.is_empty()) {
+        let heirs = trash.entries()?.into_iter().filter_map(|stored| stored.entry.of_heir(now_ms()));
+        for heir in heirs.filter(|heir| requested.contains(&heir.claim)) {
+            let path = place_of(&heir.claim, heir.copy.is_some(), cluster);
+            if data_dir.join(&path).try_exists()? {
+                waiting.push((heir, path));
+            }
+        }
+    }
+    let mut all: BTreeMap<ObjectKey, (Entry, Option<Stay>)> = BTreeMap::new();
+    for trash in trashes(data_dir, !requested.is_empty()) {
+        // The others are of a cluster that this machine was in before.
+        let is_own = |stored: &Stored| stored.entry.claim.uid(cluster).to_string() == stored.id;
+        for Stored { id, mut entry, stay } in
+            trash.entries()?.into_iter().filter(|it| is_own(it) && is_requested(&it.entry))
+        {
+            entry.bytes = entry.bytes.or_else(|| measures.then(|| trash.size(&id)));
+            // A conversion that was interrupted may have left an empty entry in the other trash.
+            if entry.stage != Stage::Dropped || !all.contains_key(&entry.claim) {
+                all.insert(entry.claim.clone(), (entry, stay));
+            }
+        }
+    }
+    for (mut entry, path) in waiting.into_iter().filter(|(entry, _)| is_requested(entry)) {
+        let path = data_dir.join(path);
+        if all.get(&entry.claim).is_none_or(|(known, _)| known.stage == Stage::Dropped && path.exists()) {
+            entry.bytes = measures.then(|| size::of(&path));
+            all.insert(entry.claim.clone(), (entry, None));
+        }
+    }
+    Ok(all.into_values().collect())
+}
+
+/// Leaves out the entries that are about to be removed, and dates the others by their age. For threads that may block.
+fn staying(core: &CoreHandle, listed: Vec<(Entry, Option<Stay>)>) -> io::Result<Vec<Entry>> {
+    let review = sweep::review(core, listed.iter().map(|(entry, stay)| (entry.claim.clone(), *stay)).collect())?;
+    let judged =
+        listed.into_iter().zip(&review.items).filter(|(_, item)| review.fate(item, Room::Enough) == Fate::Keep);
+    let dated = judged.map(|((entry, _), item)| Entry {
+        deleted_ms: now_ms().saturating_sub(item.stay.age_ms(review.running_ms)),
+        ..entry
+    });
+    Ok(dated.collect())
+}
+
+/// Fails if some of the data in `waiting` could not stay in the trash for its time. For threads that may block.
+fn check_displace(core: &CoreHandle, data_dir: &Path, waiting: &[(Entry, String)]) -> io::Result<()> {
+    let keeps_nothing = sweep::review(core, Vec::new())?.policy.is_some_and(|policy| policy.period_ms == 0);
+    for (entry, path) in waiting {
+        let path = data_dir.join(path);
+        let why = if keeps_nothing {
+            "trash-days is 0 there".to_owned()
+        } else if path.try_exists()? && is_mount_point(&path)? {
+            format!("{} is a mount point", path.display())
+        } else {
+            continue;
+        };
+        return Err(io::Error::other(format!(
+            "the data of the claim {} cannot go to the trash: {why}",
+            title(&entry.claim)
+        )));
+    }
+    Ok(())
+}
+
+impl Storage {
+    /// The names of the claims' folders. Without a claim there is no such directory, and what cannot be listed stays.
+    pub(crate) fn folder_names(&self) -> BTreeSet<String> {
+        let entries = std::fs::read_dir(self.handle.data_dir.join(VOLUMES_FOLDER)).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    }
+
+    /// Moves a folder to the trash, if the core allows that.
+    pub(crate) async fn trash_folder(&self, name: String) -> Result<(), CallError> {
+        let core = self.handle.core.clone();
+        self.move_folder(name, move |id, entry, source| put(&core, id, entry, source)).await
+    }
+
+    async fn move_folder(
+        &self,
+        name: String,
+        put: impl FnOnce(&str, &Entry, &Path) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), CallError> {
+        let folder = name.clone();
+        let entry = self.handle.query(move |node, now| {
+            let claim = node.deleted_claim_of(&folder).filter(|_| node.may_remove_volume(&folder))?;
+            let deleted_ms = node.claim_deleted_ms(now, &claim);
+            Some(Entry::in_place(claim, deleted_ms, None))
+        });
+        let Some(entry) = entry.await? else { return Ok(()) };
+        let data_dir = self.handle.data_dir.clone();
+        let id = entry.claim.uid(&self.handle.cluster).to_string();
+        let moved = blocking(move || match put(&id, &entry, &data_dir.join(VOLUMES_FOLDER).join(&name)) {
+            // If it is not found, another task was first.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => markers::forget(&data_dir, &name),
+        });
+        Ok(moved.await?)
+    }
+
+    /// Gives new claims the data that they name in this node's trash. Returns those for which there is nothing more to wait for.
+    pub(crate) async fn return_data(&self, warnings: &mut Warnings) -> BTreeSet<ObjectKey> {
+        let mut settled = BTreeSet::new();
+        let Ok(heirs) = self.handle.query(|node, _| node.heirs()).await else { return settled };
+        for heir in heirs {
+            let delivery = self.deliver(heir.clone()).await;
+            settled.extend(matches!(delivery, Ok(Delivery::Done | Delivery::Missing)).then(|| heir.claim.clone()));
+            let why = match delivery {
+                Ok(Delivery::Done | Delivery::UnderWay) => continue,
+                Ok(Delivery::Missing) => "that no longer has it; delete the claim, and apply or restore it".to_owned(),
+                Err(error) => format!("{error}; it is tried again"),
+            };
+            let message = format!("the claim {} cannot get its data from the trash: {why}", title(&heir.claim));
+            if warnings.warn_once(&message) {
+                // It fails only while the daemon stops.
+                let _ = self.handle.query(move |node, now| node.report_trash(now, "TrashNotReturned", message)).await;
+            }
+        }
+        settled
+    }
+
+    /// Keeps the trash within its bounds until the node stops.
+    pub(crate) async fn sweep_trash(&self) {
+        let mut warnings = Warnings::default();
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            // A snapshot cannot make room before it is taken, and nothing must make room for it.
+            if self.snapshots.are_running().await {
+                continue;
+            }
+            let core = self.handle.core.clone();
+            let trashes = trashes(&self.handle.data_dir, true);
+            let swept = blocking(move || Ok(trashes.iter().flat_map(|trash| sweep::sweep(&core, trash)).collect()));
+            let mut faults: Vec<String> = swept.await.unwrap_or_else(|error| vec![error.to_string()]);
+            for fault in &faults {
+                warnings.warn_once(&format!("the trash of claims' data cannot be cleared; it is tried again: {fault}"));
+            }
+            faults.truncate(MAX_FAULTS);
+            self.trash_faults.send_replace(faults);
+        }
+    }
+
+    /// Answers a peer's [`Request`].
+    pub(crate) async fn serve_trash(&self, stream: PeerStream) {
+        peer_calls::serve(stream, |request: Request| self.answer_trash(request)).await;
+    }
+
+    pub(crate) async fn answer_trash(&self, request: Request) -> Result<Vec<Entry>, CallError> {
+        let requested = match &request {
+            Request::List => Vec::new(),
+            Request::Find(claims)
+            | Request::Prepare(claims)
+            | Request::Measure(claims)
+            | Request::CheckDisplace(claims) => claims.clone(),
+        };
+        let folders = self.folder_names();
+        let claims = requested.clone();
+        // Before the trash is read; see `list`.
+        let mut waiting = self.handle.query(move |node, now| in_place(node, now, &folders, &claims)).await?;
+        waiting.retain(|(entry, _)| requested.is_empty() || requested.contains(&entry.claim));
+        if matches!(request, Request::Prepare(_)) {
+            self.expected.notify_one();
+            let wanted = waiting.iter().filter(|(entry, _)| entry.copy.is_none() && requested.contains(&entry.claim));
+            let names: Vec<String> = wanted.filter_map(|(_, path)| Some(path.split_once('/')?.1.to_owned())).collect();
+            for name in names {
+                self.move_folder(name, put_whole).await?;
+            }
+        }
+        let core = self.handle.core.clone();
+        let cluster = self.handle.cluster;
+        let data_dir = self.handle.data_dir.clone();
+        let answer = blocking(move || {
+            if matches!(request, Request::CheckDisplace(_)) {
+                check_displace(&core, &data_dir, &waiting)?;
+            }
+            let measures = !matches!(request, Request::Find(_) | Request::Prepare(_));
+            let listed = list(&data_dir, &cluster, &requested, waiting, measures)?;
+            match request {
+                Request::List | Request::Find(_) | Request::Prepare(_) => staying(&core, listed),
+                Request::Measure(_) | Request::CheckDisplace(_) => {
+                    Ok(listed.into_iter().map(|(entry, _)| entry).collect())
+                }
+            }
+        });
+        Ok(answer.await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use skein_crdt_state::Kind;
+    use skein_model::copies::CopyState;
+    use skein_model::objects::volume_claim::trash::CopyFacts;
+
+    use super::*;
+
+    #[test]
+    fn data_that_has_just_come_back_is_listed_while_it_is_there() {
+        let cluster = ClusterId([7; 16]);
+        let shop = ObjectKey::root(&Kind::new("Namespace"), "shop", 1);
+        let [old, new] = [1, 2].map(|number| shop.child(&Kind::new("PersistentVolumeClaim"), "data", number));
+        let facts = |epoch| CopyFacts { state: CopyState::Complete, origin: 3, epoch, record: None };
+        for is_copied in [false, true] {
+            let data_dir = tempfile::tempdir().unwrap();
+            let [from, to] = [&old, &new].map(|claim| data_dir.path().join(place_of(claim, is_copied, &cluster)));
+            let (trash, id) = (&trashes(data_dir.path(), false)[usize::from(is_copied)], old.uid(&cluster).to_string());
+            std::fs::create_dir_all(&from).unwrap();
+            trash.put(&id, &Entry::in_place(old.clone(), 5, is_copied.then(|| facts(4))), &from).unwrap();
+            trash.take(&id, &new, &to, |_| Ok(())).unwrap();
+            let of_new = || {
+                let listed = list(data_dir.path(), &cluster, std::slice::from_ref(&new), Vec::new(), false).unwrap();
+                listed.into_iter().map(|(entry, _)| (entry.stage, entry.copy)).collect::<Vec<_>>()
+            };
+            assert_eq!(of_new(), [(Stage::InPlace, is_copied.then(|| facts(0)))]);
+            std::fs::remove_dir(&to).unwrap();
+            assert_eq!(of_new(), []);
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Services.
+
+use super::meta::OBJECT_META;
+use super::status::SERVICE_STATUS;
+use super::{Check, Field, Ty, TypeSchema};
+
+const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
+const STRINGS: Ty = Ty::List(&Ty::Str);
+
+/// A Service.
+pub static SERVICE: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.Service",
+    fields: &[
+        Field::new("metadata", 1, Ty::Object(&OBJECT_META)),
+        Field::new("spec", 2, Ty::Object(&SERVICE_SPEC)).required(),
+        Field::new("status", 3, Ty::Object(&SERVICE_STATUS)).system(),
+    ],
+};
+
+/// Kubernetes' `ServiceSpec`.
+pub static SERVICE_SPEC: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.ServiceSpec",
+    fields: &[
+        Field::new("ports", 1, Ty::List(&Ty::Object(&SERVICE_PORT))).keyed(&["port", "protocol"]),
+        Field::new("selector", 2, Ty::Map(&Ty::Str)).key_check(Check::LabelKey).check(Check::LabelValue),
+        Field::new("clusterIP", 3, Ty::Str),
+        Field::new("clusterIPs", 18, STRINGS),
+        Field::new("type", 4, Ty::Str).default("\"ClusterIP\"").check(Check::OneOf(TYPES)),
+        Field::new("externalIPs", 5, STRINGS).check(Check::Ip),
+        Field::new("sessionAffinity", 7, Ty::Str).default("\"None\"").check(Check::OneOf(&["ClientIP", "None"])),
+        Field::new("loadBalancerIP", 8, Ty::Str),
+        Field::new("loadBalancerSourceRanges", 9, STRINGS).check(Check::Cidr),
+        Field::new("externalName", 10, Ty::Str),
+        Field::new("externalTrafficPolicy", 11, Ty::Str).check(Check::OneOf(&["Cluster", "Local"])),
+        Field::new("healthCheckNodePort", 12, Ty::Int32)
+            .check(Check::Range(0, 65535))
+            .ignored("skein does not answer there; let a balancer look at the port that the node serves"),
+        Field::new("publishNotReadyAddresses", 13, Ty::Bool),
+        Field::new("sessionAffinityConfig", 14, Ty::Object(&SESSION_AFFINITY_CONFIG)),
+        Field::new("ipFamilies", 19, STRINGS).check(Check::OneOf(&["IPv4", "IPv6"])),
+        Field::new("ipFamilyPolicy", 17, Ty::Str).explicit().check(Check::OneOf(&[
+            "PreferDualStack",
+            "RequireDualStack",
+            "SingleStack",
+        ])),
+        Field::new("allocateLoadBalancerNodePorts", 20, Ty::Bool).explicit(),
+        Field::new("loadBalancerClass", 21, Ty::Str).explicit().check(Check::LabelKey),
+        Field::new("internalTrafficPolicy", 22, Ty::Str).check(Check::OneOf(&["Cluster", "Local"])),
+        Field::new("trafficDistribution", 23, Ty::Str).ignored("skein leads to all ready pods alike"),
+    ],
+};
+
+/// One port of a Service.
+pub static SERVICE_PORT: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.ServicePort",
+    fields: &[
+        Field::new("name", 1, Ty::Str).check(Check::DnsLabel),
+        Field::new("protocol", 2, Ty::Str).default("\"TCP\"").check(Check::OneOf(&["SCTP", "TCP", "UDP"])),
+        Field::new("appProtocol", 6, Ty::Str).explicit(),
+        Field::new("port", 3, Ty::Int32).required().check(Check::Port),
+        Field::new("targetPort", 4, Ty::IntOrString).check(Check::PortOrName),
+        Field::new("nodePort", 5, Ty::Int32).check(Check::Range(0, 65535)),
+    ],
+};
+
+/// Kubernetes' `SessionAffinityConfig`.
+pub static SESSION_AFFINITY_CONFIG: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.SessionAffinityConfig",
+    fields: &[Field::new("clientIP", 1, Ty::Object(&CLIENT_IP_CONFIG))],
+};
+
+/// Kubernetes' `ClientIPConfig`.
+pub static CLIENT_IP_CONFIG: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.ClientIPConfig",
+    fields: &[Field::new("timeoutSeconds", 1, Ty::Int32).explicit().check(Check::Range(1, 86_400))],
+};
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::super::endpoints::ENDPOINT_SLICE;
+    use super::super::networking::NETWORK_POLICY;
+    use super::*;
+
+    /// Types that the document describes as one field.
+    const WHOLE: [&str; 3] = ["LabelSelector", "ObjectReference", "EndpointHints"];
+
+    /// The paths of all user-settable fields.
+    fn paths(of: &'static TypeSchema, path: &str, found: &mut BTreeSet<String>) {
+        for field in of.fields.iter().filter(|field| !matches!(field.name, "metadata" | "status")) {
+            let (inner, list) = match field.ty {
+                Ty::List(Ty::Object(inner)) => (Some(*inner), "[]"),
+                Ty::Object(inner) => (Some(inner), ""),
+                _ => (None, ""),
+            };
+            let here = format!("{path}{}{list}", field.name);
+            match inner.filter(|inner| !WHOLE.iter().any(|whole| inner.name.ends_with(whole))) {
+                Some(inner) => paths(inner, &format!("{here}."), found),
+                None => drop(found.insert(here)),
+            }
+        }
+    }
+
+    #[test]
+    fn the_document_of_the_network_has_a_row_for_each_field() {
+        let text = include_str!("../../../../../docs/network/network.md");
+        for (kind, of) in
+            [("Service", &SERVICE), ("EndpointSlice", &ENDPOINT_SLICE), ("NetworkPolicy", &NETWORK_POLICY)]
+        {
+            let section = text.split("\n### ").find(|section| section.lines().next() == Some(kind)).unwrap_or_default();
+            let cells = section.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
+            let documented: BTreeSet<String> =
+                cells.flat_map(|cell| cell.split("`, `")).map(|name| name.trim_end_matches('`').to_owned()).collect();
+            let mut known = BTreeSet::new();
+            paths(of, "", &mut known);
+            assert_eq!(documented, known, "docs/network/network.md, {kind}");
+        }
+    }
+}

@@ -1,0 +1,447 @@
+//! The trash: the last state of the objects that this node has removed.
+//!
+//! 1. It is not replicated, so no node depends on another's expiry. A node asks peers for what it lacks when it is read.
+//! 2. An entry reaches the disk in the batch that removes its object. So a crash cannot lose one and keep the other.
+//! 3. It keeps what people made, and claims. What skein's controllers make, they make again. But whatever a person deletes leaves an entry,
+//!    even if it cannot return: a plain undo would otherwise take the operation before. So does every PersistentVolume, which says whose
+//!    data it had.
+//! 4. [`skein_retention::fate`] decides when an entry goes. Beyond [`MAX_BYTES`] the oldest go first. The times of the newest that went are
+//!    kept, so that an undo knows when it would bring back only a part.
+//! 5. External values stay sealed. A Secret's are dropped by a key rotation, which is how an administrator makes sure that a secret is
+//!    gone.
+//! 6. A row's running time follows what version 0.3 stores, which reads past it. A row without one counts from the start that finds it.
+
+pub(crate) mod replaced;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use skein_retention::{Emptying, Fate, Item, Position, Room, Stay, Tombstone, fate};
+use skein_crdt_state::blob::BlobId;
+use skein_crdt_state::object::PastChange;
+use skein_crdt_state::store::{DELETION_NOTE, Removed};
+use skein_crdt_state::{
+    Envelope, EpochId, Hlc, Keyring, LeafPath, Message, ObjectKey, ObjectState, Record, Scalar, Sealed, Store, Text,
+    WriteId,
+};
+use skein_gossip::NodeId;
+use skein_model::objects::volume_claim::{self, VOLUME_KIND, VOLUME_PREFIX};
+use skein_model::session::is_recorded;
+use skein_values::kind::SNAPSHOT_KIND;
+
+use crate::kinds::{CLAIM, SECRET, why_final};
+use crate::object::DELETION_TIMESTAMP;
+use crate::retained::CLAIM_NOTE;
+use crate::{Cuts, Policy};
+
+/// Its table on disk: an object's key -> its [`Entry`], with a checksum.
+pub const TABLE: &str = "trash";
+/// The most bytes of entries.
+pub const MAX_BYTES: usize = 64 << 20;
+/// For how many days of running time an entry stays, unless the user says otherwise.
+pub const DEFAULT_DAYS: u32 = 7;
+/// The ConfigMap in `kube-system` whose key [`EMPTIED_KEY`] is written to empty every node's trash.
+pub const EMPTIED_NAME: &str = "skein-trash";
+/// See [`EMPTIED_NAME`].
+pub const EMPTIED_KEY: &str = "emptied";
+
+/// A day in milliseconds.
+pub const DAY_MS: u64 = 24 * 3600 * 1000;
+
+/// The rows that hold no object. No key has a space.
+const HORIZON_ROW: &[u8] = b" horizon";
+const CUTS_ROW: &[u8] = b" cuts";
+const CHECK_BYTES: usize = 8;
+
+/// A key and a value of [`TABLE`].
+pub type Row = (Vec<u8>, Vec<u8>);
+
+/// External values by their ids.
+pub(crate) type Values = BTreeMap<BlobId, Text>;
+
+/// A moment at this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Time {
+    /// By its wall clock, in Unix milliseconds. People read it, and it decides nothing.
+    pub wall_ms: u64,
+    /// How long its daemon has run over all its starts, in milliseconds.
+    pub running_ms: u64,
+}
+
+/// How far the entries reach that have gone.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Horizon {
+    /// The latest deletion, by its author's clock in Unix milliseconds.
+    pub(crate) deleted_ms: u64,
+    /// The latest arrival, in milliseconds of running time.
+    pub(crate) since_ms: u64,
+}
+
+/// An object's fields and changes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Content {
+    pub(crate) leaves: BTreeMap<LeafPath, (Scalar, WriteId)>,
+    pub(crate) changes: Vec<PastChange>,
+}
+
+impl Content {
+    pub(crate) fn of(object: &ObjectState) -> Self {
+        let leaves = object.leaves().iter().map(|(path, leaf)| {
+            // Of concurrent bindings of a claim, that one counts which its pods have used.
+            let used = match &**path {
+                "$node" => volume_claim::node(object)
+                    .and_then(|node| leaf.others.iter().find(|other| other.value == Scalar::str(&node.to_string()))),
+                "$volume" => {
+                    let first = leaf.others.iter().min_by_key(|other| (other.stamp, other.write));
+                    first.filter(|first| first.stamp < leaf.stamp)
+                }
+                _ => None,
+            };
+            (path.clone(), used.map_or((leaf.value.clone(), leaf.write), |it| (it.value.clone(), it.write)))
+        });
+        Content { leaves: leaves.collect(), changes: object.past_changes() }
+    }
+}
+
+/// A deleted object.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Entry {
+    pub(crate) key: ObjectKey,
+    pub(crate) deleted_ms: u64,
+    /// Equal on nodes that have the same changes and values of it.
+    version: u64,
+    /// The encoded [`Content`], which takes a fraction of the memory.
+    content: Arc<[u8]>,
+    values: Option<Sealed>,
+    /// This node's running time when it came, in milliseconds. `None`: it is a peer's.
+    #[serde(skip)]
+    pub(crate) since_ms: Option<u64>,
+}
+
+impl Entry {
+    /// What tells a peer that it need not send this entry.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.content.len() + self.values.as_ref().map_or(0, Sealed::bytes)
+    }
+
+    pub(crate) fn content(&self) -> Option<Content> {
+        postcard::from_bytes(&self.content).ok()
+    }
+
+    /// Its external values, unless they were dropped or rule 5 says that they should have been.
+    pub(crate) fn values(&self, keyring: &Keyring, epoch: EpochId) -> Option<Values> {
+        let sealed = self.values.as_ref().filter(|sealed| !self.is_secret() || sealed.epoch() == epoch)?;
+        postcard::from_bytes(&sealed.open_bytes(keyring, self.key.to_string().as_bytes()).ok()?).ok()
+    }
+
+    /// Its place in the order of age.
+    fn place(&self) -> (u64, ObjectKey) {
+        (self.since_ms.unwrap_or(0), self.key.clone())
+    }
+
+    fn is_secret(&self) -> bool {
+        self.key.kind().as_str() == SECRET
+    }
+
+    fn with_values(mut self, store: &Store, values: Option<&Values>) -> Self {
+        // The latest epoch's key may not be here yet, and a Secret must not be kept under an earlier one.
+        let epoch = if self.is_secret() { latest_epoch(store).0 } else { store.current_epoch() };
+        let clear = values.filter(|values| !values.is_empty()).and_then(|values| postcard::to_stdvec(values).ok());
+        let about = self.key.to_string();
+        self.values = clear.and_then(|clear| Sealed::seal_bytes(store.keyring(), epoch, about.as_bytes(), &clear));
+        let count = values.filter(|_| self.values.is_some()).map_or(0, BTreeMap::len);
+        let hash = Sha256::new().chain_update(about).chain_update(&self.content).chain_update(count.to_string());
+        self.version = hash.finalize().first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
+        self
+    }
+}
+
+/// The latest epoch that this node has learned of, and when it began.
+pub(crate) fn latest_epoch(store: &Store) -> (EpochId, Hlc) {
+    store.rotations().last().map_or((store.keyring().founding(), Hlc(0)), |last| (last.epoch, last.stamp))
+}
+
+/// The deletions that end an object, as far as a store has them.
+#[must_use]
+pub fn tombstones(store: &Store, key: &ObjectKey) -> Vec<Tombstone> {
+    let tombstone = |(envelope, stamp): (&Arc<Envelope>, Hlc)| {
+        let (author, position) = origin(envelope);
+        Tombstone { author, position, stamp_ms: stamp.millis() }
+    };
+    store.tombstones_ending(key).into_iter().map(tombstone).chain(replaced::tombstone_of(key)).collect()
+}
+
+/// The emptying of all that a store knows to be deleted. Reports count too: of two concurrent deletions a store keeps only one, and the
+/// author of the other has usually reported something since, in the same run. What is in the trash comes first, in case there is no room for all.
+#[must_use]
+pub fn emptying(store: &Store, trash: &Trash, wall_ms: u64) -> Emptying {
+    let in_trash = trash.entries().flat_map(|entry| tombstones(store, &entry.key));
+    let reports = store.reports().map(|(_, _, report)| &report.envelope);
+    let stored = store.tombstones().chain(reports).chain(replaced::changes(store)).map(|envelope| origin(envelope));
+    Emptying::new(wall_ms, in_trash.map(|tombstone| (tombstone.author, tombstone.position)).chain(stored))
+}
+
+/// How an [`Emptying`] names a node.
+#[must_use]
+pub fn author_of(node: &NodeId) -> u64 {
+    node.0.first_chunk().map_or(0, |start| u64::from_be_bytes(*start))
+}
+
+fn origin(envelope: &Envelope) -> (u64, Position) {
+    let author = author_of(&envelope.author());
+    let sequence = envelope.sequence();
+    (author, Position { boot: sequence.boot, number: sequence.number })
+}
+
+fn item(since_ms: u64, tombstones: Vec<Tombstone>) -> Item {
+    Item { stay: Stay { since_ms, is_displaced: false }, is_awaited: false, tombstones }
+}
+
+/// Whether the trash takes an object whatever has deleted it (rule 3). Of a snapshot an undo must say that it is missing.
+pub(crate) fn takes(key: &ObjectKey, creation: Option<&str>) -> bool {
+    let is_skeins = creation.is_some_and(|message| Message::parse(message).is_by_skein());
+    let counts = why_final(key).is_none() || key.kind().as_str() == SNAPSHOT_KIND;
+    is_recorded(key.kind()) && counts && (!is_skeins || key.kind().as_str() == CLAIM)
+}
+
+fn is_deleted_by_person(object: &ObjectState) -> bool {
+    let marks = [DELETION_TIMESTAMP, DELETION_NOTE].into_iter().filter_map(|path| object.leaf(path));
+    let mut changes = marks.filter_map(|leaf| object.changes().get(&leaf.write));
+    is_recorded(object.key().kind()) && changes.any(|change| !Message::parse(&change.message).session.is_empty())
+}
+
+/// A node's trash, and its record of [`Cuts`]. Callers drain the [`Record`]s to persist.
+#[derive(Debug, Default)]
+pub struct Trash {
+    entries: BTreeMap<ObjectKey, Arc<Entry>>,
+    by_age: BTreeSet<(u64, ObjectKey)>,
+    bytes: usize,
+    pub(crate) horizon: Horizon,
+    pub(crate) cuts: Cuts,
+    are_cuts_unsaved: bool,
+    /// The last of each row. A large deletion pushes its own entries out, and those should not wait in memory.
+    records: BTreeMap<Arc<[u8]>, Record>,
+}
+
+impl Trash {
+    /// Loads the rows of [`TABLE`], as keys and values, given the running time that was saved last. Also returns the corrupt rows, which
+    /// it removes.
+    pub fn restore(rows: impl IntoIterator<Item = Row>, saved_ms: u64) -> (Self, Vec<Row>) {
+        let mut trash = Trash::default();
+        let mut corrupt = Vec::new();
+        let mut undated: Vec<Entry> = Vec::new();
+        for (key, value) in rows {
+            let read = match &key[..] {
+                HORIZON_ROW => read_row(&key, &value)
+                    .or_else(|| read_row(&key, &value).map(|deleted_ms| Horizon { deleted_ms, since_ms: saved_ms }))
+                    .map(|horizon| trash.horizon = horizon),
+                CUTS_ROW => read_row(&key, &value).map(|cuts| trash.cuts = cuts),
+                _ => read_row(&key, &value)
+                    .map(|(entry, since_ms)| trash.index(Entry { since_ms, ..entry }))
+                    .or_else(|| read_row(&key, &value).map(|entry| undated.push(entry))),
+            };
+            if read.is_none() {
+                trash.write(Some(Record { table: TABLE, key: key[..].into(), value: None }));
+                corrupt.push((key, value));
+            }
+        }
+        let since_ms = Some(saved_ms.max(trash.latest_ms()));
+        for entry in undated {
+            trash.insert(Entry { since_ms, ..entry });
+        }
+        (trash, corrupt)
+    }
+
+    /// The latest running time that it has noted, in milliseconds. The node has run for at least that long.
+    #[must_use]
+    pub fn latest_ms(&self) -> u64 {
+        self.by_age.last().map_or(0, |(since_ms, _)| *since_ms).max(self.horizon.since_ms)
+    }
+
+    /// Keeps an object that the store has removed, if the rules say so.
+    pub fn put(&mut self, store: &Store, removed: &Removed, policy: &Policy, now: Time) {
+        let (object, key) = (&removed.object, removed.object.key());
+        let creation = object.births().next().and_then(|id| object.changes().get(&id));
+        let is_volume = key.kind().as_str() == VOLUME_KIND;
+        if !(takes(key, creation.map(|change| &*change.message)) || is_volume || is_deleted_by_person(object)) {
+            return;
+        }
+        let new = item(now.running_ms, tombstones(store, key));
+        if fate(&new, Some(policy), now.running_ms, Room::Enough) != Fate::Keep {
+            return;
+        }
+        let Ok(content) = postcard::to_stdvec(&Content::of(object)) else { return };
+        let entry = Entry {
+            key: key.clone(),
+            deleted_ms: removed.deleted_at.map_or(now.wall_ms, Hlc::millis),
+            version: 0,
+            content: content.into(),
+            values: None,
+            since_ms: Some(now.running_ms),
+        };
+        // Without its tombstone, it was deleted at some time since its last change.
+        let earliest = removed.deleted_at.unwrap_or(object.newest());
+        let has_values = !entry.is_secret() || earliest > latest_epoch(store).1;
+        self.insert(entry.with_values(store, has_values.then_some(&removed.external_values)));
+        self.expire(policy, now.running_ms);
+    }
+
+    /// Drops what is too old, and what exceeds the bound.
+    pub fn expire(&mut self, policy: &Policy, running_ms: u64) {
+        let before = self.horizon;
+        while let Some((since_ms, key)) = self.by_age.first().cloned() {
+            let room = if self.bytes > MAX_BYTES { Room::TrashFull } else { Room::Enough };
+            if fate(&item(since_ms, Vec::new()), Some(policy), running_ms, room) == Fate::Keep {
+                break;
+            }
+            self.discard(&key);
+        }
+        self.save_horizon(before);
+    }
+
+    /// Drops what the user has emptied, of the entries that have come since the running time `from_ms`.
+    pub fn empty(&mut self, store: &Store, policy: &Policy, running_ms: u64, from_ms: u64) {
+        let before = self.horizon;
+        let recent = self.by_age.iter().rev().take_while(|(since_ms, _)| *since_ms >= from_ms);
+        let goes = |(since_ms, key): &&(u64, ObjectKey)| {
+            fate(&item(*since_ms, tombstones(store, key)), Some(policy), running_ms, Room::Enough) != Fate::Keep
+        };
+        for key in recent.filter(goes).map(|(_, key)| key.clone()).collect::<Vec<_>>() {
+            self.discard(&key);
+        }
+        self.save_horizon(before);
+    }
+
+    /// When [`Trash::expire`] has something to do next, in milliseconds of running time.
+    #[must_use]
+    pub fn next_expiry_ms(&self, policy: &Policy) -> Option<u64> {
+        self.by_age.first().map(|(since_ms, _)| since_ms.saturating_add(policy.period_ms))
+    }
+
+    /// The last value of a deleted object's field.
+    #[must_use]
+    pub fn last_value(&self, key: &ObjectKey, path: &str) -> Option<Scalar> {
+        self.entries.get(key)?.content()?.leaves.remove(path).map(|(value, _)| value)
+    }
+
+    /// The deleted PersistentVolumes that skein had provisioned, by their last claims.
+    #[must_use]
+    pub fn volumes_by_claim(&self) -> BTreeMap<ObjectKey, ObjectKey> {
+        let is_provisioned =
+            |key: &&ObjectKey| key.kind().as_str() == VOLUME_KIND && key.name().starts_with(VOLUME_PREFIX);
+        let claim_of = |volume: &ObjectKey| self.last_value(volume, CLAIM_NOTE)?.as_str()?.parse().ok();
+        self.entries.keys().filter(is_provisioned).filter_map(|key| Some((claim_of(key)?, key.clone()))).collect()
+    }
+
+    /// After a rotation: drops the values of Secrets, and seals the others again.
+    pub fn rotate(&mut self, store: &Store) {
+        let (latest, current) = (latest_epoch(store).0, store.current_epoch());
+        let is_outdated = |entry: &&Arc<Entry>| {
+            let wanted = if entry.is_secret() { latest } else { current };
+            entry.values.as_ref().is_some_and(|sealed| sealed.epoch() != wanted)
+        };
+        for entry in self.entries.values().filter(is_outdated).cloned().collect::<Vec<_>>() {
+            let values = entry.values(store.keyring(), latest);
+            // Its key may still arrive.
+            if values.is_some() || entry.is_secret() {
+                self.insert(Entry::clone(&entry).with_values(store, values.as_ref()));
+            }
+        }
+    }
+
+    /// All entries.
+    pub fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.entries.values()
+    }
+
+    /// The entries whose deletion a store knows of, and which an emptying at its node therefore ends.
+    #[must_use]
+    pub fn deleted(&self, store: &Store) -> BTreeSet<ObjectKey> {
+        self.entries.keys().filter(|key| !tombstones(store, key).is_empty()).cloned().collect()
+    }
+
+    /// The epochs under which the values of Secrets are sealed.
+    pub fn secret_epochs(&self) -> impl Iterator<Item = EpochId> {
+        self.entries().filter(|entry| entry.is_secret()).filter_map(|entry| Some(entry.values.as_ref()?.epoch()))
+    }
+
+    /// The cuts, to be changed.
+    pub fn cuts_mut(&mut self) -> &mut Cuts {
+        &mut self.cuts
+    }
+
+    /// Has the cuts written with the next batch. They are not worth a flush of their own.
+    pub fn save_cuts(&mut self) {
+        self.are_cuts_unsaved = true;
+    }
+
+    /// What must be written to disk since the last call. `is_writing`: other records go there anyway.
+    pub fn drain_records(&mut self, is_writing: bool) -> Vec<Record> {
+        if is_writing && std::mem::take(&mut self.are_cuts_unsaved) {
+            self.write(row(CUTS_ROW, &self.cuts));
+        }
+        std::mem::take(&mut self.records).into_values().collect()
+    }
+
+    fn write(&mut self, record: Option<Record>) {
+        self.records.extend(record.map(|record| (record.key.clone(), record)));
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        self.remove(&entry.key);
+        self.write(row(entry.key.to_string().as_bytes(), &(&entry, entry.since_ms)));
+        self.index(entry);
+    }
+
+    fn index(&mut self, entry: Entry) {
+        self.bytes += entry.bytes();
+        self.by_age.insert(entry.place());
+        self.entries.insert(entry.key.clone(), Arc::new(entry));
+    }
+
+    /// Removes an entry for good.
+    fn discard(&mut self, key: &ObjectKey) {
+        if let Some(entry) = self.entries.get(key) {
+            self.horizon.deleted_ms = self.horizon.deleted_ms.max(entry.deleted_ms);
+            self.horizon.since_ms = self.horizon.since_ms.max(entry.place().0);
+        }
+        self.remove(key);
+        self.write(Some(Record { table: TABLE, key: key.to_string().into_bytes().into(), value: None }));
+    }
+
+    fn save_horizon(&mut self, before: Horizon) {
+        if self.horizon != before {
+            self.write(row(HORIZON_ROW, &self.horizon));
+        }
+    }
+
+    fn remove(&mut self, key: &ObjectKey) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.bytes -= entry.bytes();
+            self.by_age.remove(&entry.place());
+        }
+    }
+}
+
+fn check(key: &[u8], body: &[u8]) -> Vec<u8> {
+    Sha256::new().chain_update(key).chain_update(body).finalize()[..CHECK_BYTES].to_vec()
+}
+
+pub(crate) fn row(key: &[u8], value: &impl Serialize) -> Option<Record> {
+    let mut value = postcard::to_stdvec(value).ok()?;
+    value.extend(check(key, &value));
+    Some(Record { table: TABLE, key: key.into(), value: Some(value.into()) })
+}
+
+pub(crate) fn read_row<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Option<T> {
+    let (body, found) = value.split_at_checked(value.len().checked_sub(CHECK_BYTES)?)?;
+    postcard::from_bytes(body).ok().filter(|_| found == check(key, body))
+}
