@@ -10,6 +10,7 @@ use skein_node::daemon::network::{PROCESS_COMMAND, run_process};
 
 mod args;
 mod demo;
+mod doctor;
 pub mod injected;
 mod logging;
 mod settings;

@@ -15,8 +15,11 @@ const CONTAINED: [&str; 2] = ["automerge-", "hexane-"];
 /// time that a tunnel refuses its multicast.
 const QUIET: &str = "libp2p=error,libp2p_mdns::behaviour::iface=off,yamux=error,multistream=error,hyper=error,h2=error,rustls=error,bollard=error,automerge=error,boringtun=off";
 
-/// Users name the daemon's parts as modules of `skein_node`. These are the parts that log under another name.
-const PARTS: [(&str, &str); 16] = [
+/// Module names that users' log settings may contain, each with the target under which that code logs.
+const PARTS: [(&str, &str); 20] = [
+    ("skein_actions", "skein_handle::actions"),
+    ("skein_devices", "skein_runtime::devices"),
+    ("skein_dial", "skein_api::outbound"),
     ("skein_node::api", "skein_api"),
     ("skein_node::api::history", "skein_undo"),
     ("skein_node::api::page", "skein_page"),
@@ -32,6 +35,7 @@ const PARTS: [(&str, &str); 16] = [
     ("skein_node::pki", "skein_pki"),
     ("skein_node::runtime", "skein_runtime"),
     ("skein_node::usage", "skein_runtime::meter"),
+    ("skein_socket", "skein_docker_socket"),
     ("skein_streams", "skein_api::sessions"),
 ];
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_retention::Stay;
 use skein_crdt_state::ObjectKey;
+use skein_retention::Stay;
 
 /// All that a machine has of claims' data, other than the copies in use.
 #[derive(Debug, Default)]

@@ -25,8 +25,8 @@ use enter::{NodeStorage, enter};
 use identity::{ClusterFile, IdentityError};
 use joining::{Join, Transport};
 
-pub use skein_devices::Settings as DeviceSettings;
 pub use skein_netplan::subnet::ClusterRange as PodRange;
+pub use skein_runtime::devices::Settings as DeviceSettings;
 
 mod assembly;
 mod autoscaling;

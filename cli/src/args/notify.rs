@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use skein_notify::Format;
+use skein_status::notify::Format;
 
 use super::look::Output;
 

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
-use skein_doctor::{Finding, Level, Settings};
+use crate::doctor::{Finding, Level, Settings};
 use skein_node::daemon::identity::ClusterFile;
 use skein_node::daemon::is_running;
 use skein_runtime::RuntimeKind;
@@ -70,7 +70,7 @@ pub(crate) async fn run(named: Vec<String>, data_dir: Option<PathBuf>) -> Result
         is_running,
         peers,
     };
-    let mut findings = progress::during("checking", Box::pin(skein_doctor::check(&settings))).await;
+    let mut findings = progress::during("checking", Box::pin(crate::doctor::check(&settings))).await;
     if settings.peers.is_empty() && !of_sites.is_empty() {
         findings.retain(|finding| finding.topic != "peers");
     }

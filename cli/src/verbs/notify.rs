@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::Path;
 
 use serde_json::json;
-use skein_notify::{Listed, MAX_URL_BYTES, Request, Target};
+use skein_status::notify::{Listed, MAX_URL_BYTES, Request, Target};
 
 use crate::args::notify::NotifyVerb;
 use crate::client::{Client, ClientError};

@@ -162,7 +162,7 @@ async fn check_engine(config: &DaemonConfig) -> Result<(), Failure> {
         return Ok(());
     }
     let engine = DockerClient::new(config.docker_host.as_deref()).map_err(|error| failure(&error))?;
-    let remedy = skein_doctor::engine_remedy(&config.data_dir);
+    let remedy = crate::doctor::engine_remedy(&config.data_dir);
     let next = format!("get an engine ({remedy}) and use sudo, or run pods as plain processes with --runtime process");
     engine.answers(ENGINE_LIMIT).await.map_err(|why| Failure::new(why).next(next))
 }

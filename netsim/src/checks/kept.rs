@@ -4,9 +4,9 @@
 //! Simulated disks have room and `trash-days` is never 0, so the other documented reasons do not occur. What a node gives as its reason
 //! does not count.
 
-use skein_retention::KEEP_MS;
 use skein_crdt_state::ObjectKey;
 use skein_model::request::WriteOp;
+use skein_retention::KEEP_MS;
 
 use super::violation;
 use crate::run::Violation;

@@ -1,8 +1,8 @@
 //! What the daemons do with the data of deleted claims: they move it to the trash, and drop it from there, as their nodes decide.
 
-use skein_retention::{Reason, Stay};
 use skein_crdt_state::ObjectKey;
 use skein_model::objects::volume_claim;
+use skein_retention::{Reason, Stay};
 
 use super::{Event, World};
 use crate::checks::kept;

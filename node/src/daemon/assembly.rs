@@ -281,7 +281,7 @@ fn start_services(
     let undo = UndoService::new(node.clone(), storage.clone(), images.clone());
     let states = States {
         backups: Backups::new(node.clone(), images.clone(), storage.clone(), undo.displacer(), config.restore.take()),
-        ended: skein_ended::EndedPods::new(node.clone()),
+        ended: skein_graphs::ended::EndedPods::new(node.clone()),
         graphs: skein_graphs::Graphs::new(node.clone()),
         inspector: Inspector::new(node.clone(), machine, images.clone(), storage.clone()),
         members: Members::new(node.clone(), running.key_manager.clone(), rotations, running.addresses.clone()),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use skein_devices::{Finder, Settings};
 use skein_handle::core_handle::CoreHandle;
+use skein_runtime::devices::{Finder, Settings};
 use tracing::{info, warn};
 
 /// The retry delay while the node cannot report them yet.

@@ -8,13 +8,13 @@ use skein_api::stream_kind::StreamKind;
 use skein_api::table::{Access, Route};
 use skein_api::usage;
 use skein_backup_jobs::Backups;
-use skein_ended::EndedPods;
+use skein_docker_socket::Sockets;
 use skein_graphs::Graphs;
+use skein_graphs::ended::EndedPods;
 use skein_handle::{Incoming, Registration};
 use skein_images::Images;
 use skein_inspect::Inspector;
 use skein_members::Members;
-use skein_docker_socket::Sockets;
 use skein_storage::Storage;
 use skein_undo::UndoService;
 use skein_witness::WitnessService;
@@ -42,7 +42,7 @@ pub(super) struct States {
 pub(super) fn all() -> Registration<States> {
     Registration::<States>::default()
         .with(skein_backup_jobs::registration(), |states| &states.backups)
-        .with(skein_ended::registration(), |states| &states.ended)
+        .with(skein_graphs::ended::registration(), |states| &states.ended)
         .with(skein_graphs::registration(), |states| &states.graphs)
         .with(skein_inspect::registration(), |states| &states.inspector)
         .with(skein_members::registration(), |states| &states.members)

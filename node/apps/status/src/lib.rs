@@ -19,6 +19,7 @@ mod machines;
 pub mod membership;
 mod merge;
 mod notifications;
+pub mod notify;
 mod originals;
 mod pod;
 mod restarts;

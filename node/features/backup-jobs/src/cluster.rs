@@ -132,7 +132,7 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
                 continue;
             }
             // Written again by a restore, the one would empty the trash again, and the other be an action that nobody took.
-            let is_record = name == EMPTIED_NAME || name == skein_actions::NAME;
+            let is_record = name == EMPTIED_NAME || name == skein_handle::actions::NAME;
             if *resource == CONFIG_MAPS && namespace == schedule::NAMESPACE && is_record {
                 continue;
             }

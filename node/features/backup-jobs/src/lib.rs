@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skein_actions::Recorder;
 use skein_api::answer::{Answer, set_content_type};
 use skein_api::body::Body;
 use skein_api::shell::now_ms;
@@ -19,6 +18,7 @@ use skein_backup::{
     Error, Location, Options, Plan, Report, Repository, Restore, Result, Routine, Schedule, SecretKey, Selection,
     Summary, WriterKey,
 };
+use skein_handle::actions::Recorder;
 use skein_handle::{Handle, Incoming, Registration};
 use skein_images::{Author, Images};
 use skein_kube::resource::{NAMESPACES, Resource, SERVED};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skein_actions::Recorder;
 use skein_backup::{Error, Location, Options, Plan, Report, Repository, Restore, Result, Schedule, Selection, Summary};
+use skein_handle::actions::Recorder;
 use skein_kube::resource::PERSISTENT_VOLUME_CLAIMS;
 use skein_storage::displace::DisplaceRequest;
 use skein_values::time::human_duration;

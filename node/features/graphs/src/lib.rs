@@ -8,6 +8,7 @@
 
 mod crashes;
 mod day;
+pub mod ended;
 mod facts;
 mod files;
 mod format;

@@ -9,17 +9,19 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use futures::future::join_all;
 use serde_json::{Value, json};
-use skein_actions::Recorder;
 use skein_api::access::authenticate::{ROOT, master};
 use skein_api::backend::{AdminError, ApiRef, Stopped};
 use skein_api::shell::{Call, Shell, now_ms};
 use skein_api::writer::{Address, Writer};
 use skein_core::node::Node;
 use skein_handle::Handle;
+use skein_handle::actions::Recorder;
 use skein_kube::resource::{CONFIG_MAPS, Resource, SECRETS};
 use skein_kube::status::Status as ApiError;
-use skein_notify::{Edits, Listed, MAX_TARGETS, Message, Notifier, Records, Request, SendError, Target, TargetError};
 use skein_status::FailingTarget;
+use skein_status::notify::{
+    Edits, Listed, MAX_TARGETS, Message, Notifier, Records, Request, SendError, Target, TargetError,
+};
 use tracing::warn;
 
 use crate::Inspector;
@@ -94,7 +96,7 @@ impl Stored {
             let failure = Some(format!("its entry in the Secret {NAME} is unreadable"));
             return Listed { id: id.to_owned(), host: "an unknown host".to_owned(), format: "-".to_owned(), failure };
         };
-        let failure = skein_notify::failure(&self.records_of(id)).map(str::to_owned);
+        let failure = skein_status::notify::failure(&self.records_of(id)).map(str::to_owned);
         Listed { id: id.to_owned(), host: target.to_string(), format: target.format.as_str().to_owned(), failure }
     }
 

@@ -14,9 +14,9 @@ pub(crate) fn line_of(item: &Item) -> Option<&str> {
     let about = &change.about;
     let is_record = about.kind == CONFIG_MAPS.kind_name
         && about.namespace == SYSTEM_NAMESPACE
-        && about.name == skein_actions::NAME
-        && item.tool == skein_actions::PAGE;
-    change.fields.iter().filter(|_| is_record).find_map(|field| skein_actions::line_in(field.to.as_deref()?))
+        && about.name == skein_handle::actions::NAME
+        && item.tool == skein_handle::actions::PAGE;
+    change.fields.iter().filter(|_| is_record).find_map(|field| skein_handle::actions::line_in(field.to.as_deref()?))
 }
 
 /// The summary of an operation that has given a claim's name to its next incarnation. It would otherwise begin with `deleted`.

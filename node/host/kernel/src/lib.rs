@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::time::Duration;
 
+pub mod gate;
 pub mod loop_device;
 pub mod mount;
 pub mod priority;

@@ -4,6 +4,7 @@
 
 mod attached;
 mod boot;
+pub mod devices;
 mod dial;
 pub mod discovery;
 mod dispatch;

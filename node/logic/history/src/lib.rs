@@ -33,6 +33,6 @@ pub use history::{History, Snapshot};
 pub use kinds::Name;
 pub use object::{Fields, Object, Write};
 pub use operation::Operation;
-pub use skein_retention::Policy;
 pub use skein_model::session::{Client, Session, Sessions, is_recorded};
+pub use skein_retention::Policy;
 pub use trash::{Time, Trash};

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use skein_retention::{Emptying, Fate, Item, Position, Room, Stay, Tombstone, fate};
 use skein_crdt_state::blob::BlobId;
 use skein_crdt_state::object::PastChange;
 use skein_crdt_state::store::{DELETION_NOTE, Removed};
@@ -30,6 +29,7 @@ use skein_crdt_state::{
 use skein_gossip::NodeId;
 use skein_model::objects::volume_claim::{self, VOLUME_KIND, VOLUME_PREFIX};
 use skein_model::session::is_recorded;
+use skein_retention::{Emptying, Fate, Item, Position, Room, Stay, Tombstone, fate};
 use skein_values::kind::SNAPSHOT_KIND;
 
 use crate::kinds::{CLAIM, SECRET, why_final};

@@ -8,13 +8,13 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use crate::outbound::{Connection, DialError, Tls, Trust};
 use axum::http::{Request, StatusCode, Uri, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::Value;
-use skein_dial::{Connection, DialError, Tls, Trust};
 use skein_kube::resource::{ENDPOINT_SLICES, PODS, SERVICES};
 use skein_kube::status::Status;
 use skein_values::json::elements;
@@ -124,7 +124,7 @@ impl ServicePort {
         let service = service.ok_or_else(|| Unanswered::NoService(self.name.clone()))?;
         let (spec, number) = (&service.value["spec"], self.port.parse::<u16>().ok());
         if let Some(number) = number.filter(|_| spec["type"] == "ExternalName" && !self.only_pods) {
-            return Ok(skein_dial::connect(text(&spec["externalName"]), number).await?);
+            return Ok(crate::outbound::connect(text(&spec["externalName"]), number).await?);
         }
         let slices = shell.backend.list(ENDPOINT_SLICES.kind(), Some(self.namespace.as_str().into())).await?;
         let port_name = self.port_name(spec, number)?;
@@ -178,7 +178,7 @@ impl ServicePort {
 
 impl Endpoint {
     async fn connect(&self, shell: &Shell) -> Result<Connection, Unanswered> {
-        let Some(pod) = &self.pod else { return Ok(skein_dial::connect(&self.address, self.port).await?) };
+        let Some(pod) = &self.pod else { return Ok(crate::outbound::connect(&self.address, self.port).await?) };
         let found = shell.backend.get(pod.clone()).await?;
         let found = found.ok_or_else(|| DialError::Connect(format!("the pod {} is gone", pod.name)))?;
         let connection = to_pod(shell, &found.value, self.port).await;
@@ -193,7 +193,7 @@ pub(crate) async fn to_pod(shell: &Shell, pod: &Value, port: u16) -> Result<Conn
     }
     // Through its node, the ports that listen only on the machine's loopback would be open too.
     let address = pod["status"]["podIP"].as_str().ok_or_else(|| Status::bad_request("the pod has no address yet"))?;
-    skein_dial::connect(address, port).await.map_err(|error| Status::unavailable(error.to_string(), 0))
+    crate::outbound::connect(address, port).await.map_err(|error| Status::unavailable(error.to_string(), 0))
 }
 
 /// The `caBundle` of a `clientConfig` or of an APIService's spec.
@@ -204,11 +204,11 @@ pub(crate) fn bundle(config: &Value) -> Result<Vec<u8>, DialError> {
 
 /// Reads a successful answer as JSON.
 pub(crate) async fn json_of(connection: Connection, request: Request<Bytes>) -> Result<Value, Unanswered> {
-    let response = skein_dial::exchange(connection, request).await?;
+    let response = crate::outbound::exchange(connection, request).await?;
     if !response.status().is_success() {
         return Err(Unanswered::Refused(response.status()));
     }
-    let body = skein_dial::read(response.into_body(), ANSWER_LIMIT).await?;
+    let body = crate::outbound::read(response.into_body(), ANSWER_LIMIT).await?;
     serde_json::from_slice(&body).map_err(|error| Unanswered::Malformed(format!("the answer is no JSON: {error}")))
 }
 
@@ -275,7 +275,7 @@ impl Client {
         let _turn = self.room.acquire().await.map_err(|_| Stopped)?;
         let connection = match service {
             Some(service) => service.connect(shell).await?,
-            None => skein_dial::connect(host, authority.port_u16().unwrap_or(HTTPS_PORT)).await?,
+            None => crate::outbound::connect(host, authority.port_u16().unwrap_or(HTTPS_PORT)).await?,
         };
         let tls = self.tls.get_or_init(|| Tls::new(Trust::Bundle(&bundle(&self.config)?), None)).clone()?;
         json_of(tls.secure(host, connection).await?, request).await

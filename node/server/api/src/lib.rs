@@ -31,6 +31,7 @@ pub mod logs;
 pub mod managers;
 pub mod metrics;
 mod namespaces;
+pub mod outbound;
 mod paging;
 pub mod paths;
 pub mod proxy;

@@ -6,12 +6,12 @@ mod relay;
 
 use std::sync::Arc;
 
+use crate::outbound::links::Mount;
+use crate::outbound::{Connection, Tls, Trust};
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Response, StatusCode, header};
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-use skein_dial::links::Mount;
-use skein_dial::{Connection, Tls, Trust};
 use skein_kube::authorize::Action;
 use skein_kube::resource::{PODS, Resource, SERVICES};
 use skein_kube::status::Status;

@@ -4,6 +4,7 @@
 //! [`Registration`] which routes and streams it serves and which tasks it runs. Neither the API nor this crate knows any feature.
 
 pub mod account_tokens;
+pub mod actions;
 pub mod addresses;
 pub mod clock;
 pub mod core_handle;

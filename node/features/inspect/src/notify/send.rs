@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use reqwest::header::RETRY_AFTER;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client};
-use skein_notify::{Message, SendError, Target};
+use skein_status::notify::{Message, SendError, Target};
 
 /// How long a target may take, from the lookup of its name to the head of its answer. The body is never read.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use serde_json::{Value, json};
-    use skein_notify::{Notifier, Records};
+    use skein_status::notify::{Notifier, Records};
     use skein_status::{Facts, Level, Status, Trouble};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;

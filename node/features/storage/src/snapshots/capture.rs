@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use skein_retention::snapshots::{Facts, timeout};
 use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_folders::{copy_tree, sync};
 use skein_handle::Handle;
 use skein_model::objects::volume_claim::snapshots::{self, Snapshot};
+use skein_retention::snapshots::{Facts, timeout};
 use skein_runtime::Paused;
 use skein_volumes::{Host, View};
 use tracing::warn;

@@ -16,10 +16,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
-use skein_retention::{Reason, Stay};
 use skein_crdt_state::ObjectKey;
 use skein_folders::{RemoveError, is_mount_point, remove_tree, size};
 use skein_model::objects::volume_claim::trash::{Entry, Stage};
+use skein_retention::{Reason, Stay};
 
 /// Its directory. No claim's folder or copy begins with a dot.
 const FOLDER: &str = ".trash";

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use skein_retention::{Fate, Reason, Review, Room, Stay};
 use skein_crdt_state::ObjectKey;
 use skein_folders::remove_tree;
 use skein_handle::core_handle::CoreHandle;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
 use skein_model::objects::volume_claim::trash::Entry;
+use skein_retention::{Fate, Reason, Review, Room, Stay};
 use tokio::runtime::Handle;
 use tracing::warn;
 

@@ -1,4 +1,4 @@
-//! The daemon's side of the [gate](skein_gate): which containers may have one, its files, and opening it.
+//! The daemon's side of the [gate](skein_kernel::gate): which containers may have one, its files, and opening it.
 //!
 //! A gate's files are in the folder of its pod's sandbox. One of them tells the next daemon how far this one came: it is named `shut` from
 //! before the container is created until just before the gate opens, and then `open` until the pod has a sandbox. It is not flushed, so it
@@ -30,10 +30,10 @@ const OPEN: &str = "open";
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// What is mounted in a container with a gate. `/sbin` may be a link to either folder in `/usr`.
 const MOUNTED: [&str; 7] = [
-    skein_gate::PATH,
+    skein_kernel::gate::PATH,
     "/usr/sbin/docker-init",
     "/usr/bin/docker-init",
-    skein_gate::SOCKET,
+    skein_kernel::gate::SOCKET,
     "/etc/hosts",
     "/etc/hostname",
     "/etc/resolv.conf",
@@ -108,7 +108,7 @@ impl Gate {
             remove_if_there(&program)?;
             remove_if_there(&socket)?;
             File::create(folder.join(SHUT))?;
-            fs::write(&program, skein_gate::PROGRAM)?;
+            fs::write(&program, skein_kernel::gate::PROGRAM)?;
             // A socket's address is shorter than the folder's path may be.
             let opened = File::open(&folder)?;
             let listener = UnixListener::bind(format!("/proc/self/fd/{}/{SOCKET}", opened.as_raw_fd()))?;
@@ -134,7 +134,7 @@ impl Gate {
         host.init = Some(true);
         host.mounts
             .get_or_insert_default()
-            .extend([(PROGRAM, skein_gate::PATH), (SOCKET, skein_gate::SOCKET)].map(mount));
+            .extend([(PROGRAM, skein_kernel::gate::PATH), (SOCKET, skein_kernel::gate::SOCKET)].map(mount));
     }
 
     /// Waits for the gate of a container that was started. Nobody can connect after it.

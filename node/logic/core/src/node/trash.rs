@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skein_retention::{Emptying, Policy};
 use skein_crdt_state::store::Damaged;
 use skein_crdt_state::{Kind, ObjectKey, StoreChange};
 use skein_gossip::{Instant, NodeId, Now};
@@ -12,6 +11,7 @@ use skein_history::trash::{DAY_MS, EMPTIED_KEY, EMPTIED_NAME, TABLE, author_of, 
 use skein_history::{Snapshot, Time, Trash};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::release::Feature;
+use skein_retention::{Emptying, Policy};
 use skein_values::kind::SYSTEM_NAMESPACE;
 
 use super::release::has_trash;

@@ -9,9 +9,9 @@
 
 use std::sync::Arc;
 
-use skein_retention::{Fate, Position, Room, Tombstone, fate};
 use skein_crdt_state::store::Replaced;
 use skein_crdt_state::{Envelope, Kind, Message, ObjectKey, Store};
+use skein_retention::{Fate, Position, Room, Tombstone, fate};
 
 use super::{Entry, Time, Trash, item, latest_epoch, origin, tombstones};
 use crate::Policy;

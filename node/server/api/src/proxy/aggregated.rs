@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::outbound::{Connection, DialError, Tls, Trust};
 use axum::http::{HeaderValue, Request, header};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
-use skein_dial::{Connection, DialError, Tls, Trust};
 use skein_kube::authorize::{Action, User};
 use skein_kube::discovery::Extra;
 use skein_kube::query::{Query, decode_part};

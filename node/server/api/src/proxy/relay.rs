@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::outbound::links::Mount;
+use crate::outbound::{Connection, headers};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use bytes::Bytes;
@@ -10,8 +12,6 @@ use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use skein_dial::links::Mount;
-use skein_dial::{Connection, headers};
 use skein_kube::status::Status;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -58,7 +58,7 @@ impl<'a> Relay<'a> {
         request: Request<Bytes>,
         mount: Option<Mount<'_>>,
     ) -> Result<Answer, Status> {
-        let mut response = skein_dial::exchange(connection, request).await.map_err(unreachable)?;
+        let mut response = crate::outbound::exchange(connection, request).await.map_err(unreachable)?;
         let over = until_over(self.shell.clone(), self.call, self.permit);
         let upgrade = self.upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
         let (code, mut kept) = (response.status(), headers::end_to_end(response.headers(), upgrade.is_some()));
@@ -73,7 +73,7 @@ impl<'a> Relay<'a> {
         let Some(mount) = mount.filter(|_| is_page(code, &kept)) else {
             return Ok(answer(code, kept, Body::from_stream(response.into_body().into_data_stream().take_until(over))));
         };
-        let page = skein_dial::read(response.into_body(), PAGE_LIMIT).await.map_err(unreachable)?;
+        let page = crate::outbound::read(response.into_body(), PAGE_LIMIT).await.map_err(unreachable)?;
         kept.remove(header::CONTENT_LENGTH);
         let rewritten = std::str::from_utf8(&page).ok().map(|page| mount.html(page));
         Ok(answer(code, kept, rewritten.map_or_else(|| Body::from(page), Body::from)))

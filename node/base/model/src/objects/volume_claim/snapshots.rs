@@ -19,9 +19,9 @@ pub mod project;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skein_retention::snapshots::{DEFAULT_LIMIT_BYTES, MAX_PER_CLAIM};
 use skein_crdt_state::{Edit, Kind, Leaf, LeafPath, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
+use skein_retention::snapshots::{DEFAULT_LIMIT_BYTES, MAX_PER_CLAIM};
 use skein_values::volumes::{FORMER_CLASS_ANNOTATION, SNAPSHOT_LIMIT_ANNOTATION};
 
 use self::project::{Member, Relation};

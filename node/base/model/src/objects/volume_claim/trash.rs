@@ -5,8 +5,8 @@
 //!    without which another node's copy could pass for the newest.
 
 use serde::{Deserialize, Serialize};
-pub use skein_retention::{KEEP_MS, MAX_DISK_PERCENT};
 use skein_crdt_state::ObjectKey;
+pub use skein_retention::{KEEP_MS, MAX_DISK_PERCENT};
 
 use crate::copies::{CopyState, Record};
 

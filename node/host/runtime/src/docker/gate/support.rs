@@ -110,7 +110,7 @@ async fn try_engine(engine: &DockerEngine) -> Result<(), Unsupported> {
     let docker = engine.connection.docker().await.map_err(Unsupported::Engine)?;
     let imported = engine.ensure_image(pause::IMAGE, PullPolicy::Never, &[]).await;
     imported.map_err(|error| Unsupported::Engine(error.message))?;
-    if skein_gate::PROGRAM.is_empty() {
+    if skein_kernel::gate::PROGRAM.is_empty() {
         return Err(Unsupported::Processor);
     }
     if docker.podman.is_some() {
@@ -136,7 +136,7 @@ async fn has_init(engine: &DockerEngine, docker: &Api, init: Option<bool>) -> Re
     // A daemon that was killed may have left one.
     remove(docker, &name).await.map_err(GateError::Engine)?;
     let gate = Gate::prepare(engine.name_files.make_folder(&id).map_err(GateError::Files)?)?;
-    let command = [skein_gate::PATH, "--", pause::PATH];
+    let command = [skein_kernel::gate::PATH, "--", pause::PATH];
     let mut body = ContainerCreateBody {
         image: Some(pause::IMAGE.to_owned()),
         entrypoint: Some(command.map(str::to_owned).into()),
@@ -155,7 +155,7 @@ async fn has_init(engine: &DockerEngine, docker: &Api, init: Option<bool>) -> Re
         let waiting = gate.connected().await?;
         std::fs::metadata(format!("/proc/{}/ns/net", waiting.pid)).map_err(|_| GateError::Unseen)?;
         let words = std::fs::read_to_string(format!("/proc/{}/cmdline", waiting.pid)).map_err(|_| GateError::Unseen)?;
-        Ok(words.split_terminator('\0').eq([skein_gate::PATH, "--"].into_iter().chain(command)))
+        Ok(words.split_terminator('\0').eq([skein_kernel::gate::PATH, "--"].into_iter().chain(command)))
     };
     let result = tried.await;
     if let Err(why) = remove(docker, &name).await {

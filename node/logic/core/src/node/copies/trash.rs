@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_retention::{Item, KEEP_MS, Policy, Review, Stay, Tombstone};
 use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState};
 use skein_gossip::Now;
 use skein_gossip::injected::{self, Bug};
@@ -15,6 +14,7 @@ use skein_model::objects::volume_claim::revival::Revived;
 use skein_model::objects::volume_claim::trash::{CopyFacts, DISPLACED_ANNOTATION, Entry};
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND, VOLUME_PREFIX, VolumeClaim, volume_name};
 use skein_model::status::Event;
+use skein_retention::{Item, KEEP_MS, Policy, Review, Stay, Tombstone};
 
 use crate::node::Node;
 

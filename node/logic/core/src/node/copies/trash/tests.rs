@@ -1,9 +1,9 @@
 #![allow(clippy::unwrap_used)]
 
-use skein_retention::{Emptying, Fate, Position, Reason, Room};
 use skein_crdt_state::{Edit, Scalar};
 use skein_history::trash::{DAY_MS, EMPTIED_KEY, EMPTIED_NAME, author_of};
 use skein_model::copies::SNAPSHOT_KIND;
+use skein_retention::{Emptying, Fate, Position, Reason, Room};
 
 use super::*;
 use crate::node::fixture::{Host, config, now};

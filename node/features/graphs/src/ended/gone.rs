@@ -12,8 +12,8 @@ use skein_kube::resource::{DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, REPLICA_SETS, S
 use skein_kube::status::Status;
 use skein_values::time::rfc3339;
 
-use crate::search::{Search, has_crashed};
-use crate::{EndedPods, Located};
+use crate::ended::search::{Search, has_crashed};
+use crate::ended::{EndedPods, Located};
 
 impl GonePods for EndedPods {
     fn find(&self, namespace: Arc<str>, wanted: Wanted) -> BoxFuture<'_, Result<Found, Status>> {

@@ -21,8 +21,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::{FailingTarget, Level, MAX_TROUBLES, Status, Trouble};
 use serde::{Deserialize, Serialize};
-use skein_status::{FailingTarget, Level, MAX_TROUBLES, Status, Trouble};
 
 pub use self::message::{Message, Post};
 pub use self::target::{Format, Listed, MAX_TARGETS, MAX_URL_BYTES, Request, Target, TargetError};

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
-use crate::Settings;
+use crate::devices::Settings;
 
 /// The most entries that are read of one folder.
 const MAX_ENTRIES: usize = 1024;

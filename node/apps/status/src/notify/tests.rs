@@ -1,10 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
+use crate::{About, Facts, Level, Status, Trouble};
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use skein_status::{About, Facts, Level, Status, Trouble};
 
-use crate::{
+use crate::notify::{
     Format, GATHER_MS, HOLD_MS, LASTED_MS, Message, Notifier, Records, SendError, Target, TargetError, failure,
 };
 

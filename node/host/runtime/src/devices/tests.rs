@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use skein_values::devices::{by_id, short_hash};
 
 use super::*;
-use crate::read::{Facts, File};
+use crate::devices::read::{Facts, File};
 
 struct Machine {
     root: tempfile::TempDir,

@@ -8,7 +8,7 @@ use skein_network::advice::{self, Package};
 use skein_runtime::{DockerClient, discovery};
 use tokio::time::timeout;
 
-use crate::{ANSWER_LIMIT, Finding, Level, Settings, output};
+use crate::doctor::{ANSWER_LIMIT, Finding, Level, Settings, output};
 
 /// The start of 2026. A board without a battery believes that it is 1970, or the day on which its image was made.
 const EARLIEST: Duration = Duration::from_secs(1_767_225_600);
@@ -72,7 +72,7 @@ pub(crate) async fn engine(settings: &Settings) -> Vec<Finding> {
 
 /// The command that gives the node in `data_dir` an engine that answers.
 #[must_use]
-pub fn engine_remedy(data_dir: &Path) -> String {
+pub(crate) fn engine_remedy(data_dir: &Path) -> String {
     let start = |unit: &str| format!("sudo systemctl enable --now {unit}");
     if let Some(engine) = discovery::installed(Some(data_dir)) {
         return start(engine.unit);

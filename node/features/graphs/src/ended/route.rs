@@ -20,8 +20,8 @@ use skein_values::time::{parse_rfc3339, rfc3339};
 use skein_wire::ended::{EndedLog, EndedLogs, Which};
 use tokio::time::timeout;
 
-use crate::search::{Search, has_crashed};
-use crate::{EndedPods, Located, Machine, latest_first};
+use crate::ended::search::{Search, has_crashed};
+use crate::ended::{EndedPods, Located, Machine, latest_first};
 
 /// The most lines and bytes of an answer. A container that still exists may have more, which its pod's log serves.
 const MAX_LINES: u64 = 500;

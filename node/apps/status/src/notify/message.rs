@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::{Level, Trouble};
 use serde_json::json;
-use skein_status::{Level, Trouble};
 
-use crate::{Format, HOLD_MS};
+use crate::notify::{Format, HOLD_MS};
 
 /// Discord takes 2,000 characters with the title, and ntfy 4,096 bytes. Entries beyond this are only counted.
 const MAX_BODY_BYTES: usize = 1500;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{Finding, Level, Settings, output, ports};
+use crate::doctor::{Finding, Level, Settings, output, ports};
 
 type Port = (u16, &'static str);
 

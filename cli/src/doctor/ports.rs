@@ -8,7 +8,7 @@ use futures::{StreamExt as _, stream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::{Finding, Level, Settings};
+use crate::doctor::{Finding, Level, Settings};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const PEERS_AT_ONCE: usize = 64;

@@ -15,7 +15,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use tokio_rustls::TlsConnector;
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 
-use crate::{Connection, DialError, ecdsa};
+use crate::outbound::{Connection, DialError, ecdsa};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 

@@ -6,9 +6,9 @@
 use skein_model::devices::{Device, DeviceNode};
 use skein_values::devices::{GPU, NVIDIA, OF_DRIVERS, PREFIX, by_id, short_hash};
 
-use crate::Settings;
-use crate::read::{Card, Facts, File, Usb};
-use crate::settings::MAX_SHARES;
+use crate::devices::Settings;
+use crate::devices::read::{Card, Facts, File, Usb};
+use crate::devices::settings::MAX_SHARES;
 
 /// The most devices of a node, so that their list fits into a report.
 const MAX_DEVICES: usize = 64;

@@ -13,14 +13,14 @@ mod firewall;
 mod machine;
 mod ports;
 
-pub use machine::engine_remedy;
+pub(crate) use machine::engine_remedy;
 
 /// How long a program or the engine may take to answer. Those written in Python are slow on a small board.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// The node to check for.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Its data directory, which need not exist yet.
     pub data_dir: PathBuf,
     /// Where it listens for peers.
@@ -41,7 +41,7 @@ pub struct Settings {
 
 /// How much a finding matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub(crate) enum Level {
     /// Nothing is wrong.
     Ok,
     /// It matters only to some.
@@ -52,7 +52,7 @@ pub enum Level {
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// What was checked, in a word.
     pub topic: &'static str,
     /// How much it matters.
@@ -74,7 +74,7 @@ impl Finding {
 }
 
 /// Runs all checks. Each topic has at least one finding.
-pub async fn check(settings: &Settings) -> Vec<Finding> {
+pub(crate) async fn check(settings: &Settings) -> Vec<Finding> {
     let (kernel, engine, firewall, clock, peers) = tokio::join!(
         machine::kernel(),
         machine::engine(settings),
