@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use redb::backends::FileBackend;
-use redb::{ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableError};
+use redb::{CompactionMode, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableError};
 use skein_crdt_state::spill::LARGE_BYTES;
 use skein_crdt_state::store::tables;
 
@@ -182,7 +182,7 @@ impl Database {
         if file_bytes()? <= needed + needed / 2 {
             return Ok(());
         }
-        if let Some(Err(error)) = Arc::get_mut(&mut self.redb).map(redb::Database::compact) {
+        if let Some(Err(error)) = Arc::get_mut(&mut self.redb).map(|redb| redb.compact(CompactionMode::Balanced)) {
             return Err(error.into());
         }
         (self.shrunk_to, self.shrunk_row_bytes) = (file_bytes()?.max(SMALL_BYTES), self.row_bytes);
@@ -223,7 +223,7 @@ fn open_redb(dir: &Path) -> Result<redb::Database, DiskError> {
         open_private(&path).map_err(|error| DiskError::Unusable { path: path.clone(), reason: error.to_string() })?;
     // After a failed flush Linux keeps pages cached that the disk lacks. Trusting them would skip a part of the log.
     let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-    let open = |file| redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(FileBackend::new(file)?);
+    let open = |file| redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(FileBackend::new(file));
     open(file).map_err(|error| DiskError::of(path, &error.into()))
 }
 
