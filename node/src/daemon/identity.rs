@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use hex::FromHex;
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::ClusterId;
+use skein_folders::{AtomicFile, Durability};
 use skein_gossip::{Keypair, NodeId};
 use skein_handle::addresses::AddressBook;
 use skein_pki::seal::{self, Opener, Seal, SealError};
@@ -352,14 +353,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, IdentityError> {
 /// Writes a file atomically.
 fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IdentityError> {
     let failed = |source| IdentityError::File { path: path.to_owned(), source };
-    let beside = path.with_extension("new");
-    // A file left by an interrupted write may have another mode.
-    let _ = fs::remove_file(&beside);
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside).map_err(failed)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed)?;
-    fs::rename(&beside, path).map_err(failed)?;
-    let directory = path.parent().and_then(|parent| fs::File::open(parent).ok());
-    directory.map_or(Ok(()), |directory| directory.sync_all()).map_err(failed)
+    AtomicFile::new(path, Durability::Durable).mode(mode).write(bytes).map_err(failed)
 }
 
 #[cfg(test)]

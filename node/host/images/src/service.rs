@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use skein_folders::{AtomicFile, Durability};
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
@@ -388,11 +389,10 @@ impl Images {
         let mut saved = self.saved.lock().await;
         let kept = lock(&self.kept).clone();
         if kept != *saved {
-            let (file, beside) = (self.config.dir.join(FILE), self.config.dir.join("index.new"));
             tokio::fs::create_dir_all(&self.config.dir).await?;
-            tokio::fs::write(&beside, serde_json::json!(kept).to_string()).await?;
-            tokio::fs::File::open(&beside).await?.sync_all().await?;
-            tokio::fs::rename(&beside, &file).await?;
+            let file = AtomicFile::new(self.config.dir.join(FILE), Durability::Consistent);
+            let content = serde_json::json!(kept).to_string();
+            tokio::task::spawn_blocking(move || file.write(content)).await.map_err(std::io::Error::from)??;
             *saved = kept;
         }
         Ok(())

@@ -9,6 +9,7 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use skein_folders::{AtomicFile, Durability};
 
 use crate::Engine;
 use crate::choice::repository;
@@ -117,9 +118,8 @@ impl Images {
         all.retain(programs);
         lock(&self.kept).sources.merge(&all);
         if all != copy {
-            let beside = file.with_extension("new");
-            tokio::fs::write(&beside, serde_json::json!(all).to_string()).await?;
-            tokio::fs::rename(beside, file).await?;
+            let (file, content) = (AtomicFile::new(file, Durability::None), serde_json::json!(all).to_string());
+            tokio::task::spawn_blocking(move || file.write(content)).await??;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! File operations that the standard library lacks, and lock files that name their process.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write as _};
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use nix::unistd::{Pid, Whence, lseek};
+use skein_folders::{AtomicFile, Durability};
 
 use crate::blocks::{PIECE_BYTES, is_zero, span};
 use crate::{BLOCK_BYTES, EXTENT_BYTES};
@@ -30,12 +31,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// Replaces a file atomically. It is durable once its directory is synced.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = open(&new)?;
-    file.set_len(0)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(new, path)
+    AtomicFile::new(path, Durability::Consistent).write(content)
 }
 
 /// Takes the absence of what was to be removed for success.

@@ -2,9 +2,9 @@
 //! directory's key. That key is in `seal.json`, sealed with an external key file or a passphrase, so either can change
 //! without rewriting the other files.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -13,6 +13,7 @@ use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use hex::FromHex as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use skein_folders::{AtomicFile, Durability};
 use zeroize::Zeroizing;
 
 /// The file in the data directory that holds the directory's key, sealed.
@@ -277,16 +278,7 @@ pub fn is_sealed(bytes: &[u8]) -> bool {
 /// # Errors
 /// When the disk refuses; the file is then what it was.
 pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("new");
-    match fs::remove_file(&beside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&beside, path)?;
-    path.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all())
+    AtomicFile::new(path, Durability::Durable).write(bytes)
 }
 
 impl Document {

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use skein_folders::{AtomicFile, Durability};
 use skein_netplan::exposure::NodePort;
 use tracing::warn;
 
@@ -56,9 +57,7 @@ impl KeptPorts {
     }
 
     fn write(&self) -> io::Result<()> {
-        let new = self.path.with_extension("new");
-        std::fs::write(&new, serde_json::to_vec(&self.ports())?)?;
-        std::fs::rename(new, &self.path)
+        AtomicFile::new(&self.path, Durability::None).write(serde_json::to_vec(&self.ports())?)
     }
 }
 

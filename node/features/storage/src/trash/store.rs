@@ -10,14 +10,14 @@
 //! | `dropped` | the same while it is being deleted |
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 use skein_crdt_state::ObjectKey;
-use skein_folders::{RemoveError, is_mount_point, remove_tree, size};
+use skein_folders::{AtomicFile, Durability, RemoveError, is_mount_point, remove_tree, size};
 use skein_model::objects::volume_claim::trash::{Entry, Stage};
 use skein_retention::{Reason, Stay};
 
@@ -290,10 +290,7 @@ fn read_stay(dir: &Path) -> io::Result<Option<Stay>> {
 }
 
 fn write(dir: &Path, name: &str, content: &impl Serialize) -> io::Result<()> {
-    let new = dir.join(name).with_extension("new");
-    let mut file = File::create(&new)?;
-    file.write_all(&serde_json::to_vec(content)?).and_then(|()| file.sync_all())?;
-    fs::rename(new, dir.join(name)).and_then(|()| sync(dir))
+    AtomicFile::new(dir.join(name), Durability::Durable).write(serde_json::to_vec(content)?)
 }
 
 /// Renames durably.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::query_parameters::{ListContainersOptions, ListImagesOptions};
+use skein_folders::{AtomicFile, Durability};
 use skein_gossip::Instant;
 use skein_model::runtime::garbage::{Disk, Image, Pulled};
 use tokio::sync::Notify;
@@ -69,11 +70,9 @@ impl Images {
 
     /// Saves the list and returns whether that worked. A failure only leaves images uncollected after a restart.
     async fn write(&self, text: &[u8]) -> bool {
-        let beside = self.file.with_extension("new");
-        let written = match tokio::fs::write(&beside, text).await {
-            Ok(()) => tokio::fs::rename(&beside, &self.file).await,
-            Err(error) => Err(error),
-        };
+        let (file, content) = (AtomicFile::new(&self.file, Durability::None), text.to_vec());
+        let written =
+            tokio::task::spawn_blocking(move || file.write(content)).await.unwrap_or_else(|error| Err(error.into()));
         if let Err(error) = &written {
             tracing::debug!("cannot write the list of pulled images to {}: {error}", self.file.display());
         }

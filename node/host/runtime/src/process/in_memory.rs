@@ -2,15 +2,15 @@
 //! daemon writes it; the shim and later daemons read it. A reboot ends it along with the container. The rest is in
 //! `state`. The watchdog's orders are stored the same way.
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
-use skein_folders::{Reason, remove_tree};
+use skein_folders::{AtomicFile, Durability, Reason, remove_tree};
 
 /// Where Linux keeps files in memory.
 const MEMORY_ROOT: &str = "/dev/shm";
@@ -52,10 +52,7 @@ pub(crate) fn write<T: Serialize>(dir: &Path, value: &T) -> io::Result<()> {
         return Err(io::Error::other(format!("{} is somebody else's", parent.display())));
     }
     let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
-    let beside = place.with_extension("new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
-    file.write_all(&bytes)?;
-    fs::rename(&beside, &place)
+    AtomicFile::new(place, Durability::None).write(bytes)
 }
 
 /// Reads it; `None` when it is not there any more.

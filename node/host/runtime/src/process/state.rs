@@ -18,7 +18,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use skein_folders::{Reason, remove_tree};
+use skein_folders::{AtomicFile, Durability, Reason, remove_tree};
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit};
 
 use super::super::boot;
@@ -258,9 +258,7 @@ impl StateDir {
         let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
         // A pid in the name, since daemon and shim may write the same file.
         let temporary = self.0.join(format!(".{name}.{}", std::process::id()));
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(&bytes)?;
-        fs::rename(&temporary, self.0.join(name))
+        AtomicFile::new(self.0.join(name), Durability::None).temporary(temporary).write(bytes)
     }
 }
 
