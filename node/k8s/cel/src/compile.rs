@@ -10,6 +10,8 @@ use crate::{CompileError, MAX_DEPTH, MAX_EXPRESSION_BYTES, functions, operators}
 
 /// The parser limits brackets and chains separately. This limits them together.
 const MAX_TREE_DEPTH: u16 = 2 * MAX_DEPTH;
+/// The parser gets its own stack: unoptimised, it exhausts a thread's 2 MiB before it reaches its depth limit. Unused pages cost no memory.
+const PARSER_STACK_BYTES: usize = 64 << 20;
 const TYPES: [&str; 15] = [
     "bool",
     "bytes",
@@ -91,6 +93,10 @@ pub(crate) fn compile(expression: &str, variables: &[&str]) -> Result<(Node, BTr
     if expression.len() > MAX_EXPRESSION_BYTES {
         return Err(CompileError::TooLong);
     }
+    stacker::grow(PARSER_STACK_BYTES, || parse_and_convert(expression, variables))
+}
+
+fn parse_and_convert(expression: &str, variables: &[&str]) -> Result<(Node, BTreeSet<String>), CompileError> {
     // This environment has no macros. Ours need no accumulator, whose copies would cost quadratic time.
     let parser = cel::Env::default().parser().enable_optional_syntax(true).enable_ident_escape_syntax(true);
     let tree = parser.max_recursion_depth(MAX_DEPTH).parse(expression).map_err(|all| syntax(&all))?;

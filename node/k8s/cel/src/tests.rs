@@ -113,6 +113,19 @@ fn what_cannot_run_is_refused_by_name() {
 }
 
 #[test]
+fn nesting_never_overflows_the_stack() {
+    let shapes =
+        [("(", ")"), ("[", "]"), ("{1:", "}"), ("int(", ")"), ("", "+1"), ("true?1:", ""), ("[1].map(x,", ")")];
+    for (open, close) in shapes {
+        let nested = |depth: usize| format!("({}1{})!=null", open.repeat(depth), close.repeat(depth));
+        let deepest = (1..=usize::from(MAX_DEPTH)).rev().map(nested).find(|rule| refusal(rule).is_none()).unwrap();
+        assert_eq!(judged(&deepest, &Json::Null, &Json::Null), Ok(true), "{deepest}");
+        let longest = nested((MAX_EXPRESSION_BYTES - nested(0).len()) / (open.len() + close.len()));
+        assert!(refusal(&longest).is_some(), "{open}1{close}");
+    }
+}
+
+#[test]
 fn a_costly_expression_is_stopped_and_not_forgiven() {
     let object = Json::from((0..500).collect::<Vec<i64>>());
     for rule in ["self.all(a, self.all(b, self.all(c, true))) || true", "size(lists.range(9000000000)) > 0"] {
