@@ -19,7 +19,7 @@ use skein_tests::steps::Steps;
 use skein_tests::wait::{eventually, settles};
 
 /// The release that clusters are upgraded from, unless `SKEIN_RELEASED` names another.
-const LAST_RELEASE: &str = "4315e2b0";
+const LAST_RELEASE: &str = "a47a9b75";
 /// The release with store format 1, which cannot open what later ones write.
 const FIRST_RELEASE: &str = "a88805d";
 const ALL: [usize; 3] = [1, 2, 3];

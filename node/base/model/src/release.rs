@@ -4,7 +4,7 @@
 //! Each feature is also named in the table of `docs/operate/upgrades.md`.
 
 /// The release that this build supports. It increases with each new format.
-pub const SUPPORTED_RELEASE: u32 = 5;
+pub const SUPPORTED_RELEASE: u32 = 6;
 
 macro_rules! features {
     ($($name:ident = $release:literal, $what:literal;)*) => {
