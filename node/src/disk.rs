@@ -347,8 +347,8 @@ mod tests {
     use std::io;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use redb::StorageBackend;
     use redb::backends::FileBackend;
+    use redb::{BackendError, StorageBackend};
     use skein_core::node::founding_row;
     use skein_crdt_state::ClusterId;
 
@@ -394,25 +394,25 @@ mod tests {
     }
 
     impl StorageBackend for Narrow {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.file.len()
         }
 
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             self.file.read(offset, out)
         }
 
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
             self.room()?;
             self.file.set_len(len)
         }
 
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             self.room()?;
             self.file.sync_data()
         }
 
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             self.room()?;
             self.file.write(offset, data)
         }
@@ -423,7 +423,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path()).unwrap());
         let (file, is_full) = (open_private(&dir.path().join(FILE_NAME)).unwrap(), Arc::new(AtomicBool::new(false)));
-        let narrow = Narrow { file: FileBackend::new(file).unwrap(), is_full: is_full.clone() };
+        let narrow = Narrow { file: FileBackend::new(file), is_full: is_full.clone() };
         let database = Database::over(dir.path(), redb::Builder::new().create_with_backend(narrow).unwrap()).unwrap();
         let (sender, receiver) = mpsc::channel();
         let disk = Disk::start(dir.path(), database, move |written| sender.send(written).unwrap()).unwrap();

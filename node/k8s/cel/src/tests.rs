@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
-use crate::{Budget, CompileError, EvalError, MAX_EXPRESSION_BYTES, Program, Value};
+use crate::{Budget, CompileError, EvalError, MAX_DEPTH, MAX_EXPRESSION_BYTES, Program, Value};
 
 fn judged(rule: &str, object: &Json, schema: &Json) -> Result<bool, EvalError> {
     let program = Program::compile(rule, &["self"]).unwrap_or_else(|error| panic!("{rule}: {error}"));
