@@ -13,8 +13,13 @@ jobs:
       contents: read
     uses: ./.github/workflows/advisories.yml
 
+  test:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/test.yml
+
   release:
-    needs: advisories
+    needs: [advisories, test]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:

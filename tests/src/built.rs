@@ -32,7 +32,7 @@ pub fn program(variable: &str, name: &str) -> Outcome<PathBuf> {
         ensure(path.is_file(), || format!("{variable} names {}, which is no file", path.display()))?;
         return Ok(path);
     }
-    // A test is TARGET/debug/deps/NAME-HASH, a tool TARGET/debug/NAME.
+    // A test is TARGET/lab/deps/NAME-HASH, a tool TARGET/lab/NAME.
     let own = std::env::current_exe()?;
     let nowhere = || Failure::new(format!("this program is in no target directory; name a {name} by {variable}"));
     let beside = own.parent().ok_or_else(nowhere)?;
@@ -41,9 +41,10 @@ pub fn program(variable: &str, name: &str) -> Outcome<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
     build.args(["build", "--quiet", "--bin", name, "--target-dir"]).arg(target);
-    match built.file_name().filter(|profile| *profile != "debug") {
-        Some(profile) => build.args(["--package", "skein-cli", "--profile"]).arg(profile),
-        None => build.args(AS_FOR_TESTS),
+    match built.file_name().and_then(|profile| profile.to_str()).ok_or_else(nowhere)? {
+        "lab" => build.args(AS_FOR_TESTS).arg("--profile=lab"),
+        "debug" => build.args(AS_FOR_TESTS),
+        profile => build.args(["--package", "skein-cli", "--profile", profile]),
     };
     forget_this_package(&mut build);
     crate::netns::run(build.current_dir(env!("CARGO_MANIFEST_DIR")))?;

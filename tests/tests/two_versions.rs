@@ -54,6 +54,7 @@ const STEPS: [(&str, Step); 7] = [
 ];
 
 #[test]
+#[ignore = "compiles a release; tests/long runs it"]
 fn hosts_are_upgraded_one_by_one_and_one_goes_back() -> Outcome<()> {
     let release = std::env::var("SKEIN_RELEASED").unwrap_or_else(|_| LAST_RELEASE.to_owned());
     let last: (&str, Step) = match release.as_str() {

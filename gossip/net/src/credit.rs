@@ -266,6 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "depends on real time; tests/run runs it"]
     async fn a_sender_stops_at_the_limit_while_the_other_way_still_flows() {
         let (a, mut b) = pair();
         let (mut a_read, mut a_write) = tokio::io::split(a);

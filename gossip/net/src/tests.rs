@@ -179,6 +179,7 @@ async fn frames_that_cannot_be_sent_are_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn bulk_does_not_delay_control() {
     let (a, mut b) = pair().await;
     for _ in 0..16 {
@@ -211,6 +212,7 @@ async fn a_link_comes_back_after_a_disconnect_and_goes_when_the_peer_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn two_that_dial_each_other_at_once_have_one_link() {
     let (mut a, mut b) = (Node::start(1, &[2]).await, Node::start(2, &[1]).await);
     a.handle.dial(b.id, vec![b.addr]);
@@ -377,6 +379,7 @@ fn admission_purpose() -> Purpose {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_stranger_reaches_admission_and_nothing_else() {
     let member = Node::start(1, &[]).await;
     let (id, addr) = (member.id, member.addr);
@@ -401,6 +404,7 @@ async fn a_stranger_reaches_admission_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn admissions_beyond_the_rate_are_closed_and_a_long_request_is_refused() {
     let member = Node::start(1, &[]).await;
     let (id, addr) = (member.id, member.addr);
@@ -427,6 +431,7 @@ async fn admissions_beyond_the_rate_are_closed_and_a_long_request_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_member_that_breaks_the_protocol_loses_the_connection_and_is_counted() {
     let too_long = |limit: usize| (u32::try_from(limit).unwrap() + 1).to_be_bytes().to_vec();
     let cases: [(Lane, Vec<u8>, bool); 4] = [
@@ -481,6 +486,7 @@ async fn proxy(target: SocketAddr) -> (SocketAddr, Arc<RwLock<Arc<AtomicBool>>>)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_silent_cut_surfaces_and_a_heal_is_used_through_a_new_connection() {
     // Only the proxy leads from one to the other: what b announces is its address, and a listens nowhere.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

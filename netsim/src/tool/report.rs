@@ -74,7 +74,7 @@ pub(super) fn failure(knobs: &Knobs, outcome: &Outcome, panicked_at: Option<&str
 
 /// The command that runs these knobs again.
 pub(super) fn replay(knobs: &Knobs) -> String {
-    format!("cargo run -p skein-netsim -- run {} --trace", overrides::arguments(knobs))
+    format!("cargo run --profile lab -p skein-netsim -- run {} --trace", overrides::arguments(knobs))
 }
 
 #[cfg(test)]

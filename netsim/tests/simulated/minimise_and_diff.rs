@@ -35,7 +35,8 @@ fn a_smaller_run_fails_by_the_same_check_and_can_be_replayed() {
     assert!(knob(&text, "nodes").parse::<u64>().unwrap() < 4, "{text}");
     assert!(knob(&text, "busy_ms").parse::<u64>().unwrap() < 4000, "{text}");
     assert_eq!(knob(&text, "user_every_ms"), "0", "{text}");
-    let replay = text.lines().find_map(|line| line.strip_prefix("replay: cargo run -p skein-netsim -- ")).unwrap();
+    let replay =
+        text.lines().find_map(|line| line.strip_prefix("replay: cargo run --profile lab -p skein-netsim -- ")).unwrap();
     let again = netsim(&replay.split(' ').collect::<Vec<_>>());
     assert_eq!(again.status.code(), Some(3), "{replay}");
     assert!(stdout(&again).contains("broken: bounds: more than 10 events wait"), "{}", stdout(&again));

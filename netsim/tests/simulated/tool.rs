@@ -77,7 +77,8 @@ fn a_failure_names_what_happened_last_the_knobs_and_the_command_that_replays_it(
     let at = |what: &str| text.find(what).unwrap_or_else(|| panic!("no \"{what}\" in:\n{text}"));
     assert!(at("all is mended") < at("seed 1: not settled"), "{text}");
     assert!(at("settle_ms=0") > at("knobs: "), "{text}");
-    let replay = text.lines().find_map(|line| line.strip_prefix("replay: cargo run -p skein-netsim -- ")).unwrap();
+    let replay =
+        text.lines().find_map(|line| line.strip_prefix("replay: cargo run --profile lab -p skein-netsim -- ")).unwrap();
     let again = netsim(&replay.split(' ').collect::<Vec<_>>());
     assert_eq!(again.status.code(), Some(4), "{replay}");
     assert_eq!(last(&again), last(&failed), "{replay}");

@@ -157,6 +157,7 @@ async fn who_sends_back_what_it_read_owns_what_it_changed() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn what_a_peer_wrote_and_is_not_shown_yet_is_waited_for() {
     for form in ["json-patch+json", "apply-patch+yaml"] {
         let world = World::new().await;

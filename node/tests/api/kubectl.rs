@@ -103,6 +103,7 @@ fn web(replicas: u32, image: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_discovers_what_is_served() {
     let kubectl = Kubectl::new().await;
     holds(&kubectl.output_of("version").await, &["Client Version", "Server Version: v1.34"]);
@@ -116,6 +117,7 @@ async fn kubectl_discovers_what_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_creates_reads_changes_and_deletes() {
     let kubectl = Kubectl::new().await;
     // These two come as protobuf.
@@ -147,6 +149,7 @@ async fn kubectl_creates_reads_changes_and_deletes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_applies_scales_and_waits_for_a_deployment() {
     let kubectl = Kubectl::new().await;
     holds(&kubectl.output_with("apply -f -", &web(2, "web:1")).await, &["deployment.apps/web created"]);
@@ -174,6 +177,7 @@ async fn kubectl_applies_scales_and_waits_for_a_deployment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_reads_logs_nodes_and_events() {
     let kubectl = Kubectl::new().await;
     for (name, node) in [("here", "goose"), ("there", "gander")] {
@@ -195,11 +199,13 @@ async fn kubectl_reads_logs_nodes_and_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_runs_commands_copies_files_attaches_and_forwards_ports() {
     connects_with_pods(&Kubectl::new().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_runs_commands_copies_files_attaches_and_forwards_ports_without_websockets() {
     connects_with_pods(&Kubectl { websockets: false, ..Kubectl::new().await }).await;
 }
@@ -245,6 +251,7 @@ async fn connects_with_pods(kubectl: &Kubectl) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_watches() {
     let kubectl = Kubectl::new().await;
     let map = |name: &str| format!("create configmap {name} --from-literal=a=b");
@@ -256,6 +263,7 @@ async fn kubectl_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_applies_what_it_generates_from_files() {
     let kubectl = Kubectl::new().await;
     // Long enough to be wrapped; a text comes as a Secret's bytes, and what is no text as a ConfigMap's.
@@ -276,6 +284,7 @@ async fn kubectl_applies_what_it_generates_from_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_applies_another_strategy_and_another_source_of_a_volume() {
     let kubectl = Kubectl::new().await;
     let volume = |source: &str| format!("      volumes:\n      - name: v\n        {source}\n");
@@ -293,6 +302,7 @@ async fn kubectl_applies_another_strategy_and_another_source_of_a_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn kubectl_tells_people_what_is_wrong() {
     let kubectl = Kubectl::new().await;
     let typo = web(2, "web:1").replace("replicas:", "replcas:");
@@ -327,6 +337,7 @@ async fn until_more(child: &mut Child, word: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs kubectl; tests/run runs it"]
 async fn server_side_apply_owns_conflicts_and_takes_over() {
     let kubectl = Kubectl::new().await;
     let web = |image: &str, replicas: u32| {

@@ -28,6 +28,7 @@ fn token_of(world: &World, user: &str, ttl_s: u64) -> String {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_certificate_ends_on_a_connection_that_stays_open() {
     let world = World::new().await;
     let alice = issue(&world.secrets, "alice", None, now_s(), 2).unwrap();
@@ -38,6 +39,7 @@ async fn a_certificate_ends_on_a_connection_that_stays_open() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_certificate_that_is_made_after_a_revocation_counts_and_one_of_before_does_not() {
     let world = World::new().await;
     world.fake.put("Namespace", "", "kube-system", &json!({}));
@@ -56,6 +58,7 @@ async fn a_certificate_that_is_made_after_a_revocation_counts_and_one_of_before_
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn what_is_made_in_the_moment_after_a_revocation_counts() {
     let world = World::new().await;
     world.fake.put("Namespace", "", "kube-system", &json!({}));
@@ -69,6 +72,7 @@ async fn what_is_made_in_the_moment_after_a_revocation_counts() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_watch_goes_on_through_a_rotation_and_ends_with_its_grace() {
     let world = World::new().await;
     world.bind("alice", "view", "");
@@ -91,6 +95,7 @@ async fn a_watch_goes_on_through_a_rotation_and_ends_with_its_grace() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_removal_ends_watches_logs_and_sessions_at_once() {
     let world = sessions::world().await;
     let admin = world.secrets.admin_token.clone();
@@ -108,6 +113,7 @@ async fn a_removal_ends_watches_logs_and_sessions_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn what_goes_on_ends_with_the_token_or_the_certificate_that_opened_it() {
     let world = sessions::world().await;
     world.bind("alice", "cluster-admin", "");
@@ -126,6 +132,7 @@ async fn what_goes_on_ends_with_the_token_or_the_certificate_that_opened_it() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_watch_ends_soon_after_a_revocation_and_after_the_end_of_its_account() {
     let world = World::new().await;
     world.fake.put("Namespace", "", "kube-system", &json!({}));

@@ -31,6 +31,7 @@ async fn soon(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn half_open_connections_of_one_address_keep_no_client_out() {
     let world = World::new().await;
     let mut held = Vec::new();
@@ -133,6 +134,7 @@ async fn a_connection_that_answers_nothing_makes_room_before_one_that_does() {
 }
 
 #[test]
+#[ignore = "depends on real time; tests/run runs it"]
 fn a_long_name_above_many_values_is_not_copied_for_each() {
     let body = format!("{{\"{}\":[{}0]}}", "x".repeat(1_500_000), "0,".repeat(780_000));
     let before = std::time::Instant::now();

@@ -221,6 +221,7 @@ async fn until_ended(pid: &str) {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn sessions_end_with_a_word_when_either_daemon_stops() {
     let world = world().await;
     let sleep = path("there", "exec?command=sleep&command=1000&stdout=1");
@@ -515,6 +516,7 @@ async fn connections_with_a_pod_that_takes_nothing_in_end_with_their_client() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_connection_that_its_client_resets_ends_though_its_pod_takes_nothing_in() {
     let world = world_that_notices().await;
     let (mut stream, _) = upgrade(&world, &path("there", "portforward"), &["portforward.k8s.io"]).await;

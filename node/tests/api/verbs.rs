@@ -147,6 +147,7 @@ async fn a_patch_that_changes_nothing_writes_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_version_locks_against_writes_but_not_against_status() {
     let world = World::new().await;
     let path = format!("{MAPS}/x");

@@ -61,6 +61,7 @@ async fn until_none_is_open(world: &World) {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn each_event_is_a_message() {
     let world = World::new().await;
     let put = |name| world.fake.put("ConfigMap", "default", name, &json!({"data": {"text": "one\ntwö"}}));
@@ -82,6 +83,7 @@ async fn each_event_is_a_message() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_browser_has_its_tokens_rights_and_limits() {
     let world = World::new().await;
     let token = URL_SAFE_NO_PAD.encode(world.sign(Claims::of_user("ann", Vec::new(), now_s(), 600)));
@@ -103,6 +105,7 @@ async fn a_browser_has_its_tokens_rights_and_limits() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn it_closes_at_its_timeout_and_at_shutdown() {
     let world = World::new().await;
     assert_eq!(next(&mut watch(&world, "&timeoutSeconds=1").await).await, None);
@@ -111,6 +114,7 @@ async fn it_closes_at_its_timeout_and_at_shutdown() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn it_ends_with_its_credential_even_unread() {
     let world = World::new().await;
     let (mut read, _unread) = (watch(&world, "&labelSelector=none").await, watch(&world, "").await);

@@ -51,6 +51,7 @@ async fn soon(holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_watch_from_a_list_sees_what_came_after_it_and_goes_on() {
     let world = World::new().await;
     put(&world, "before", "web");
@@ -76,6 +77,7 @@ async fn a_watch_from_a_list_sees_what_came_after_it_and_goes_on() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_place_of_another_peer_is_expired_within_a_stream() {
     let world = World::new().await;
     put(&world, "x", "web");
@@ -91,6 +93,7 @@ async fn a_place_of_another_peer_is_expired_within_a_stream() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_watch_from_nowhere_begins_with_what_is_there() {
     let world = World::new().await;
     put(&world, "a", "web");
@@ -120,6 +123,7 @@ async fn a_watch_from_nowhere_begins_with_what_is_there() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn an_object_enters_and_leaves_a_watch_with_its_labels() {
     let world = World::new().await;
     put(&world, "x", "db");
@@ -138,6 +142,7 @@ async fn an_object_enters_and_leaves_a_watch_with_its_labels() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_table_watch_names_its_columns_once() {
     let world = World::new().await;
     put(&world, "a", "web");
@@ -157,6 +162,7 @@ async fn a_table_watch_names_its_columns_once() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_watch_ends_when_its_time_is_over_and_when_the_daemon_stops() {
     let world = World::new().await;
     let started = std::time::Instant::now();
@@ -177,6 +183,7 @@ async fn a_watch_ends_when_its_time_is_over_and_when_the_daemon_stops() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn events_have_the_field_managers_of_their_version_also_when_they_are_old() {
     let world = World::new().await;
     let version = listed(&world).await;
@@ -194,6 +201,7 @@ async fn events_have_the_field_managers_of_their_version_also_when_they_are_old(
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_stored_objects_version_names_no_peer_and_resumes_only_where_the_client_got_it() {
     let world = World::new().await;
     let mut lines = watch(&world, "&allowWatchBookmarks=true&sendInitialEvents=false").await;
@@ -227,6 +235,7 @@ async fn a_stored_objects_version_names_no_peer_and_resumes_only_where_the_clien
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_watch_that_broke_among_its_first_objects_misses_none() {
     let world = World::new().await;
     for name in ["b", "a"] {

@@ -1,7 +1,7 @@
 //! Exhaustive checks of small models of voters, pairs, slots, leases and reservations. Each rule has a weakened variant that the search must break.
 //! docs/internals/model-checking.md describes the coverage.
 //!
-//! `cargo test -p skein-model-check -- --nocapture` also tells the shortest way in which each weaker rule fails.
+//! `cargo test-crate skein-model-check -- --nocapture` also tells the shortest way in which each weaker rule fails.
 
 #![cfg(test)]
 

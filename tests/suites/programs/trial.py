@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 import yaml
 
 HERE = Path(__file__).resolve().parent
-LAB = Path(os.environ.get("LAB_BIN", HERE.parents[2] / "target/debug/lab")).resolve()
+LAB = Path(os.environ.get("LAB_BIN", HERE.parents[2] / "target/lab/lab")).resolve()
 INSTALLED = Path("/usr/local/lib/skein")
 PROGRAMS = INSTALLED / "programs"
 SERVICES = INSTALLED / "services"

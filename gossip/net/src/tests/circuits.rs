@@ -50,6 +50,7 @@ async fn a_circuit_carries_both_lanes_and_ends_with_its_relay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_relay_serves_neither_a_caller_nor_a_target_that_is_no_member() {
     for members in [[1], [3]] {
         let (caller, relay, target) = three(&members).await;
@@ -61,6 +62,7 @@ async fn a_relay_serves_neither_a_caller_nor_a_target_that_is_no_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_circuit_gives_way_to_a_direct_connection_and_keeps_its_streams() {
     let (mut caller, relay) = (Node::start(1, &[2, 3]).await, Node::start(2, &[1, 3]).await);
     // It announces an address at which nobody listens, so the caller has to be told the right one.
@@ -84,6 +86,7 @@ async fn a_circuit_gives_way_to_a_direct_connection_and_keeps_its_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn another_node_at_one_address_does_not_fail_the_dial() {
     let (mut caller, wrong, right) =
         (Node::start(1, &[2, 3]).await, Node::start(2, &[1]).await, Node::start(3, &[1]).await);

@@ -39,6 +39,7 @@ async fn soon(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn half_open_connections_of_one_address_keep_out_nobody_else() {
     let (mut a, mut b) = (Node::start(1, &[2]).await, Node::start(2, &[1]).await);
     let held = half_open([127, 0, 0, 66], a.addr, HANDSHAKES_OF_ADDRESS + 50).await;
@@ -54,6 +55,7 @@ async fn half_open_connections_of_one_address_keep_out_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn half_open_connections_of_many_addresses_do_not_keep_out_a_member_that_was_there_before() {
     let (mut a, mut b) = pair().await;
     a.handle.disconnect(b.id);
@@ -88,6 +90,7 @@ async fn a_stranger_more_than_an_address_may_have_takes_the_place_of_the_oldest(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_member_that_breaks_rules_again_and_again_is_not_heard_for_a_while_and_others_are() {
     let mut node = Node::start(1, &[2, 3]).await;
     for count in 0..=OFFENCES_ALLOWED {
@@ -123,6 +126,7 @@ async fn a_member_that_breaks_rules_again_and_again_is_not_heard_for_a_while_and
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_member_that_floods_is_slowed_and_then_cut_off_while_another_is_heard() {
     let mut node = Node::start(1, &[2, 3]).await;
     let mut raw = Raw::connect(2, node.id, node.addr).await;
@@ -200,6 +204,7 @@ async fn a_writer_ends_only_when_the_peer_has_read_its_last_frame() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_peer_that_takes_nothing_of_what_it_is_sent_is_given_up() {
     for lane in [Lane::Control, Lane::Bulk] {
         let (ours, theirs) = tokio::io::duplex(1024);

@@ -183,6 +183,7 @@ async fn read_head(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> String {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_backends_connection_is_used_again_until_either_side_finds_it_idle() {
     const PAUSE: Duration = Duration::from_millis(200);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

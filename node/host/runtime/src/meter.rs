@@ -227,6 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "depends on real time; tests/run runs it"]
     async fn who_asks_first_waits_for_two_looks_and_who_asks_at_once_gets_the_same() {
         let meter = meter();
         let first = meter.usage().await;
@@ -239,6 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "depends on real time; tests/run runs it"]
     async fn who_asks_later_hears_of_all_the_time_since_and_of_new_containers_too() {
         let meter = meter();
         meter.usage().await;

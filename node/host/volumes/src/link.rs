@@ -352,6 +352,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "depends on real time; tests/run runs it"]
     fn a_stall_counts_from_the_end_of_a_restart() {
         let link = Link::new(Peer { required: Some(1), ..Peer::default() }, None);
         lock(&link.state).heard = None;

@@ -104,6 +104,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_millis(200);
 
     #[tokio::test]
+    #[ignore = "depends on real time; tests/run runs it"]
     async fn writing_to_who_does_not_read_fails_and_to_a_slow_reader_goes_on() {
         let metrics = Arc::new(Metrics::default());
         let (ours, mut theirs) = tokio::io::duplex(64);

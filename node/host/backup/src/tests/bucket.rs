@@ -88,6 +88,7 @@ fn failing(status: u16, lasts: Duration) -> impl FnMut(&str, bool) -> u16 {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_backup_outlasts_an_outage() {
     back_up(failing(503, Duration::from_secs(6))).await.0.unwrap();
 }

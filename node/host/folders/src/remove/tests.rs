@@ -54,6 +54,7 @@ fn a_path_without_a_name_is_refused() {
 
 /// Bind mounts from the same disk, which no device number gives away. It needs root, as the lab's tests do.
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn what_is_mounted_stays_and_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);

@@ -72,6 +72,7 @@ fn table_of(services: Vec<Service>) -> Table {
 
 /// It runs itself again as the root of a user namespace, who cannot enlarge the buffer of a socket.
 #[tokio::test]
+#[ignore = "needs nft and user namespaces; tests/run runs it"]
 async fn a_thousand_services_are_written_in_an_unprivileged_container() {
     const INSIDE: &str = "SKEIN_TEST_IN_USER_NAMESPACE";
     if std::env::var_os(INSIDE).is_none() {

@@ -98,6 +98,7 @@ fn set_up() -> (Arc<Slow>, ActionQueue, Dispatcher<Slow>, mpsc::Receiver<Runtime
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn one_container_s_actions_are_in_order_and_another_s_do_not_wait() {
     let (engine, queue, dispatcher, mut events) = set_up();
     tokio::spawn(dispatcher.run());
@@ -111,6 +112,7 @@ async fn one_container_s_actions_are_in_order_and_another_s_do_not_wait() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_second_stop_hastens_the_first_and_each_is_answered_before_the_removal() {
     let (engine, queue, dispatcher, mut events) = set_up();
     tokio::spawn(dispatcher.run());
@@ -145,6 +147,7 @@ async fn images_are_pulled_a_few_at_a_time() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn an_image_that_is_there_does_not_wait_for_those_that_are_pulled() {
     let (_engine, queue, dispatcher, mut events) = set_up();
     tokio::spawn(dispatcher.run());
@@ -163,6 +166,7 @@ async fn an_image_that_is_there_does_not_wait_for_those_that_are_pulled() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn probes_do_not_wait_for_hooks_and_a_hook_that_cannot_begin_in_its_time_fails() {
     let (_engine, queue, dispatcher, mut events) = set_up();
     tokio::spawn(dispatcher.run());

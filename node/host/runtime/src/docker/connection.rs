@@ -223,6 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "depends on real time; tests/run runs it"]
     async fn retries_add_no_work_for_a_busy_engine() {
         let engine = Engine::start("Api-Version: 1.41\r\n");
         engine.is_busy.send_replace(true);

@@ -170,6 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "depends on real time; tests/run runs it"]
     async fn a_pull_goes_on_as_long_as_something_arrives() {
         let silence = Duration::from_millis(500);
         let steps = |count: u32| {

@@ -124,6 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "depends on real time; tests/run runs it"]
     async fn a_late_event_counts() {
         assert!(reported(KILLED, 1 << 24, EVENT).await);
     }

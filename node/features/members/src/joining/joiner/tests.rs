@@ -90,6 +90,7 @@ async fn three_wrong_codes_end_the_invitation_and_its_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on real time; tests/run runs it"]
 async fn a_member_that_has_another_code_of_the_same_number_does_not_keep_the_right_one_from_being_found() {
     let (other, right) = (Member::start(3).await, Member::start(4).await);
     let code = right.invite();

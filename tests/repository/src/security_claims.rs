@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-const DOCUMENT: &str = include_str!("../../SECURITY.md");
-const DEFENCES: &str = include_str!("../../docs/internals/security-tests.md");
-const NETWORK: &str = include_str!("../../docs/internals/network-tests.md");
-const DATA: &str = include_str!("../../docs/data/replicated-volumes.md");
+const DOCUMENT: &str = include_str!("../../../SECURITY.md");
+const DEFENCES: &str = include_str!("../../../docs/internals/security-tests.md");
+const NETWORK: &str = include_str!("../../../docs/internals/network-tests.md");
+const DATA: &str = include_str!("../../../docs/data/replicated-volumes.md");
 
 /// The tests that a text names, as `file::test` between backticks.
 fn named(text: &str) -> Vec<(&str, &str)> {
@@ -15,7 +15,7 @@ fn named(text: &str) -> Vec<(&str, &str)> {
 
 #[test]
 fn each_claim_names_a_test_that_is_there() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(crate::ROOT);
     let missing: Vec<String> = [DEFENCES, NETWORK, DATA]
         .into_iter()
         .flat_map(named)

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+use crate::ROOT;
+
 const MAX_CLICKS: usize = 2;
 /// What builds leave behind. Hidden folders are skipped too.
 const NOT_OURS: [&str; 2] = ["target", "node_modules"];
