@@ -86,7 +86,12 @@ fn filter(level: &str) -> Result<EnvFilter, Failure> {
     if let Some(word) = level.split(',').find(|word| !word.contains('=') && !is_level(word)) {
         return Err(wrong(format!("\"{word}\" is not a log level")));
     }
-    let directives = if is_level(level) { format!("{level},{QUIET}") } else { with_parts(level) };
+    let directives = match LevelFilter::from_str(level) {
+        // The debug logs of libraries are noisy, and may contain URLs and headers.
+        Ok(verbosity) if verbosity > LevelFilter::INFO => format!("info,skein={level},{QUIET}"),
+        Ok(_) => format!("{level},{QUIET}"),
+        Err(_) => with_parts(level),
+    };
     EnvFilter::builder().parse(&directives).map_err(|error| wrong(format!("\"{level}\": {error}")))
 }
 
@@ -145,6 +150,16 @@ mod tests {
         assert_eq!(logged("info,skein_node::api::watch=debug")?, [true, false, false]);
         assert_eq!(logged("skein_node::api=warn,skein_node=debug")?, [false, false, true]);
         assert_eq!(logged("skein_runtime=warn,skein_node=debug")?, [true, true, false]);
+        Ok(())
+    }
+
+    #[test]
+    fn debug_level_excludes_libraries() -> Result<(), Failure> {
+        let subscriber = tracing_subscriber::fmt().with_env_filter(filter("debug")?).finish();
+        tracing::subscriber::with_default(subscriber, || {
+            assert!(tracing::enabled!(target: "skein_election::leader", tracing::Level::DEBUG));
+            assert!(!tracing::enabled!(target: "object_store::client", tracing::Level::DEBUG));
+        });
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use skein_tests::api::{Api, MERGE_PATCH};
 use skein_tests::capture::{Capture, Heard};
 use skein_tests::cluster::Cluster;
+use skein_tests::daemon::Start;
 use skein_tests::failure::{Outcome, ensure};
 use skein_tests::lab::Lab;
 use skein_tests::manifests::{config_map, core, namespace, sleeper};
@@ -45,7 +46,7 @@ fn neither_the_wire_nor_a_copied_directory_tells_what_was_injected() -> Outcome<
     let mut steps = Steps::of("canaries");
     let lab = Lab::build(0, 3)?;
     let capture = Capture::of(lab.lan())?;
-    let mut cluster = Cluster::form(lab, 3)?;
+    let mut cluster = Cluster::form_with(lab, 3, |host| Start::on(host).with("--log", "trace"))?;
     let shared = std::cell::RefCell::new(&mut cluster);
     let evidence = || shared.borrow_mut().evidence();
     steps.run("Secrets are written in every way", || write_secrets(&shared.borrow()), evidence);
@@ -55,6 +56,7 @@ fn neither_the_wire_nor_a_copied_directory_tells_what_was_injected() -> Outcome<
     steps.run("a control goes over the wire in clear", || send_control(&shared.borrow()), evidence);
     let heard = capture.end()?;
     steps.run("the wire told nothing but the control", || wire_is_silent(&heard), evidence);
+    steps.run("the logs contain no secrets", || logs_have_no_secrets(&shared.borrow()), evidence);
     steps.run(
         "a copied directory tells nothing but the control",
         || disk_is_silent(&mut shared.borrow_mut()),
@@ -193,6 +195,19 @@ fn wire_is_silent(heard: &Heard) -> Outcome<String> {
         heard.frames,
         heard.stream_bytes()
     ))
+}
+
+fn logs_have_no_secrets(cluster: &Cluster) -> Outcome<String> {
+    for number in cluster.members() {
+        let log = [cluster.lab().host(number).directory.join("skein.log")];
+        ensure(!found_in(&log, "DEBUG")?.is_empty(), || format!("h{number} has no debug log"))?;
+        // "canary-said" is part of a pod's command and of an exec request's query string.
+        for secret in VALUES.into_iter().chain(["canary-said", "canary-map-value", "PRIVATE KEY"]) {
+            let found = found_in(&log, secret)?;
+            ensure(found.is_empty(), || format!("{secret} was logged: {found:?}"))?;
+        }
+    }
+    Ok(String::new())
 }
 
 fn disk_is_silent(cluster: &mut Cluster) -> Outcome<String> {

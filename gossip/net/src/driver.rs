@@ -4,6 +4,7 @@ mod admission_limiter;
 mod dialling;
 mod discovery;
 mod inbound;
+mod lane_tasks;
 mod peers;
 mod relay;
 mod strangers;
@@ -29,14 +30,14 @@ use self::swarm::{listen, listen_on_links};
 use crate::admission;
 use crate::behaviour::{Behaviour, BehaviourEvent, LinksEvent, Protocol, Purpose, StreamEvent};
 use crate::circuit::{self, Circuit, Circuits, Switchboard};
-use crate::lanes::{self, Flows, Reader, Report};
+use crate::lanes::{Flows, Reader, Report};
 use crate::neighbours::Neighbours;
 use crate::refusal::Refusal;
 use crate::shared::Shared;
 use crate::window::Window;
 use crate::{
     AdmissionError, CIRCUITS_RELAYED, DUPLICATE_LIFETIME, DUPLICATE_LIMIT, FLUSH_LIMIT, Lane, NetConfig, NetError,
-    NetEvent, OpenError, Route, STALL_LIMIT, Stream, Ways, addresses, ids,
+    NetEvent, OpenError, Route, Stream, Ways, addresses, ids,
 };
 
 /// The interval between link checks.
@@ -402,32 +403,6 @@ impl Driver {
             reports: self.report.clone(),
             heard: connection.heard.clone(),
             flows,
-        }
-    }
-
-    async fn inbound_lane_opened(&mut self, peer: NodeId, id: ConnectionId, lane: Lane, stream: libp2p::Stream) {
-        let Some(entry) = self.peers.get(&peer) else { return };
-        let Some(connection) = entry.find(id) else { return };
-        let reader = self.reader(peer, connection, entry.flows.clone());
-        self.link(peer, id).await;
-        if let Some(connection) = self.peers.get_mut(&peer).and_then(|entry| entry.connection(id)) {
-            connection.read(lane, reader.run(lane, stream.compat()));
-        }
-    }
-
-    async fn outbound_lane_opened(&mut self, peer: NodeId, id: ConnectionId, lane: Lane, stream: libp2p::Stream) {
-        let (shared, report) = (self.shared.clone(), self.report.clone());
-        let Some(connection) = self.peers.get_mut(&peer).and_then(|entry| entry.connection(id)) else { return };
-        let window = Window::new(connection.is_far.clone());
-        connection.write(lane, move |queue| async move {
-            let written = lanes::write(lane, stream.compat(), queue, window, &shared, STALL_LIMIT).await;
-            if written.is_err_and(|error| error.kind() == std::io::ErrorKind::TimedOut) {
-                let _ = report.send(Report::Stalled { peer, connection: id }).await;
-            }
-            let _ = report.send(Report::WriterGone { peer, connection: id, lane }).await;
-        });
-        if lane == Lane::Control {
-            self.link(peer, id).await;
         }
     }
 

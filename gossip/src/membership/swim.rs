@@ -153,6 +153,7 @@ impl Swim {
             if !self.foca.iter_membership_state().any(|member| *member == suspect) {
                 return;
             }
+            tracing::debug!(peer = ?member_id.node, reason = "suspicion timed out", "declaring peer dead");
         }
         // The errors left here are about timers that came in another order than they were set, which `Timers` rules out
         // except after a late wake-up; foca then starts its probe cycle again by itself.

@@ -110,6 +110,8 @@ impl Membership {
     pub(super) fn suspect_lost(&mut self, now: Instant, peer: NodeId) {
         let Some(member) = self.known.get(&peer).filter(|member| member.state() == State::Alive) else { return };
         let suspect = Member::new(*member.id(), member.incarnation(), State::Suspect);
+        let reason = "no response to direct or indirect probes";
+        tracing::debug!(?peer, connected = self.links.contains(&peer), reason, "suspecting peer");
         self.suspects.insert(peer, suspect.clone());
         self.accused.insert(peer);
         self.timers.set(Wait::SuspicionTimeout(peer), now + self.suspicion_of(now, peer));
@@ -125,6 +127,7 @@ impl Membership {
     pub(super) fn expire_suspicion(&mut self, peer: NodeId) {
         let Some(suspect) = self.suspects.remove(&peer) else { return };
         if self.known.get(&peer) == Some(&suspect) {
+            tracing::debug!(?peer, reason = "suspicion timed out", "declaring peer dead");
             self.swim.learn([Member::new(*suspect.id(), suspect.incarnation(), State::Down)]);
         }
     }

@@ -240,7 +240,7 @@ impl Agent {
         added.iter().for_each(|added| pod.learn_added(added));
         pod.resume(infos, before.as_ref(), &mut ctx);
         if has_left {
-            pod.stop(&mut ctx);
+            pod.stop("this node left the cluster", &mut ctx);
         } else if is_stray {
             pod.stray(now.mono + STRAY_FOR);
         }

@@ -526,7 +526,7 @@ impl Agent {
         self.decide_next.extend(std::mem::take(&mut self.facts).into_keys());
         let known: Vec<Arc<str>> = self.pods.keys().cloned().collect();
         for uid in known {
-            self.with_pod(now, &uid, |pod, ctx| pod.stop(ctx));
+            self.with_pod(now, &uid, |pod, ctx| pod.stop("this node left the cluster", ctx));
         }
         self.look_again();
     }

@@ -117,6 +117,8 @@ pub(super) struct Pod {
     is_interrupted: bool,
     /// Whether its machine is shutting down, and it is to run no more until the next start.
     is_halted: bool,
+    /// Whether it held its lease when that was last logged.
+    logged_lease: Option<bool>,
     /// Whether none of its containers has run since the machine was last started, as far as was found.
     again: bool,
     /// The grace period from the delete request, which overrides the pod's own.
@@ -157,6 +159,7 @@ impl Pod {
             complaint: String::new(),
             overdue: false,
             is_halted: false,
+            logged_lease: None,
             is_interrupted: false,
             again: false,
             given_grace: None,
@@ -243,10 +246,11 @@ impl Pod {
     }
 
     /// Begins stopping it, irreversibly.
-    pub(super) fn stop(&mut self, ctx: &mut Context<'_>) {
+    pub(super) fn stop(&mut self, reason: &'static str, ctx: &mut Context<'_>) {
         if self.is_stopping() {
             return;
         }
+        tracing::debug!(namespace = %self.identity.namespace, pod = %self.identity.name, reason, "stopping pod");
         self.stopping_since_ms = ctx.now.wall_ms.max(1);
         let running: Vec<Arc<str>> =
             self.all().filter(|c| c.is_running()).map(|container| container.name.clone()).collect();
@@ -260,7 +264,7 @@ impl Pod {
         let grace = self.grace();
         match self.stray_until {
             // Its slot may still arrive during catch-up.
-            Some(until) if until <= ctx.now.mono && ctx.caught_up => self.stop(ctx),
+            Some(until) if until <= ctx.now.mono && ctx.caught_up => self.stop("unknown to the cluster", ctx),
             Some(until) if until > ctx.now.mono => ctx.wake_at(until),
             _ => {}
         }

@@ -97,7 +97,7 @@ impl Agent {
         let before = self.bids.remove(slot).unwrap_or_default();
         if self.facts.get(slot).is_some_and(|facts| facts.ends) {
             for uid in &uids {
-                self.with_pod(now, uid, |pod, ctx| pod.stop(ctx));
+                self.with_pod(now, uid, |pod, ctx| pod.stop("marked for termination", ctx));
             }
             return;
         }
@@ -108,8 +108,10 @@ impl Agent {
         // The disk may be behind, and lack the value that placed a pod. Stopping is irreversible, so it waits for the peers' state.
         let may_be_stale =
             !self.caught_up && self.facts.get(slot).is_some_and(|facts| facts.live && !facts.needs_lease);
+        let is_live = self.facts.get(slot).is_some_and(|facts| facts.live);
+        let reason = if is_live { "replaced or evicted" } else { "deleted or scaled down" };
         for uid in verdict.stop.into_iter().filter(|_| !may_be_stale) {
-            self.with_pod(now, &uid, |pod, ctx| pod.stop(ctx));
+            self.with_pod(now, &uid, |pod, ctx| pod.stop(reason, ctx));
         }
         if let Some(write) = verdict.start {
             self.start_pod(now, slot, &write);
@@ -155,6 +157,8 @@ impl Agent {
         let Some(facts) = self.facts.get(slot) else { return };
         let template = facts.template.clone();
         let identity = self.identity(slot, write);
+        let reason = "assigned to this node";
+        tracing::debug!(namespace = %identity.namespace, pod = %identity.name, reason, "starting pod");
         let before = self.before.remove(&*identity.uid);
         let mut ctx = self.context(now);
         let mut pod = Pod::new(identity, template.as_ref().ok().cloned(), &ctx);

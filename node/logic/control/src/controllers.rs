@@ -49,6 +49,7 @@ pub use handover::{HANDOVER_PATIENCE, may_stop};
 pub use kind::WorkloadKind;
 pub use kind::complete_template;
 use rebalance::Rebalancer;
+pub use refill::placement_reason;
 pub use replica_set::status as replica_set_status;
 use rollback::Trials;
 pub(crate) use rollback::is_asked_for as asks_for_rollback;

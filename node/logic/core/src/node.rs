@@ -51,6 +51,7 @@ mod introduction;
 mod keys;
 mod lead;
 mod leases;
+mod logging;
 mod meta;
 mod network;
 mod own;

@@ -75,6 +75,15 @@ pub(crate) struct Facts<'a> {
 pub(crate) struct Proposal {
     pub(crate) record: Record,
     pub(super) then: Then,
+    pub(crate) transition: Option<Transition>,
+}
+
+/// How a proposal changes a replica's role, and why. Only used for logging.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transition {
+    Promoted(&'static str),
+    Dropped(NodeId, &'static str),
+    InSync(NodeId),
 }
 
 /// What follows an acknowledged proposal.
@@ -122,6 +131,10 @@ impl Replica {
 
     pub(crate) fn order(&self) -> &Order {
         &self.order
+    }
+
+    pub(crate) fn open_proposal(&self) -> Option<&Proposal> {
+        self.open.as_ref()
     }
 
     pub(crate) fn wake(&self) -> Option<Instant> {
@@ -230,7 +243,7 @@ impl Replica {
 
     /// The open proposal was acknowledged, or it failed or its outcome is unknown.
     pub(crate) fn decided(&mut self, now: Instant, is_acknowledged: bool, rng: &mut Rng) {
-        let Some(Proposal { record, then }) = self.open.take() else { return };
+        let Some(Proposal { record, then, .. }) = self.open.take() else { return };
         if !is_acknowledged {
             self.pause_until = now + RETRY_AFTER;
             return primary::mishandle_unknown_outcome(&mut self.order, &record, &then);
@@ -273,8 +286,11 @@ impl Replica {
             _ => Order::Keep,
         };
         // A copy that has seen an epoch has a record, which is still to arrive.
-        (observed.state == CopyState::Complete && observed.epoch == 0)
-            .then(|| Proposal { record: Record::first(facts.me, observed.origin, observed.bytes), then: Then::Nothing })
+        (observed.state == CopyState::Complete && observed.epoch == 0).then(|| Proposal {
+            record: Record::first(facts.me, observed.origin, observed.bytes),
+            then: Then::Nothing,
+            transition: None,
+        })
     }
 
     /// Ends a service that has failed, was taken over, or has nothing left to do.
@@ -308,12 +324,20 @@ impl Replica {
         if observed.serving.is_some() {
             return None;
         }
-        if let Some(promotion) = self.promotion(facts, record) {
-            return Some(Proposal { record: promotion, then: Then::Serve });
+        if let Some((promotion, reason)) = self.promotion(facts, record) {
+            return Some(Proposal {
+                record: promotion,
+                then: Then::Serve,
+                transition: Some(Transition::Promoted(reason)),
+            });
         }
         if self.has_unknown_epoch(facts, record) {
             // Until the primary is above it, this copy refuses it, and the two are never compared.
-            return Some(Proposal { record: Record { epoch: observed.epoch, ..record.next() }, then: Then::Nothing });
+            return Some(Proposal {
+                record: Record { epoch: observed.epoch, ..record.next() },
+                then: Then::Nothing,
+                transition: None,
+            });
         }
         // While no whole copy is in sight, a stale one may be all that is left.
         let is_safe_elsewhere = record.whole.iter().any(|node| *node != me && facts.alive.contains(node));
@@ -322,14 +346,20 @@ impl Replica {
         self.is_missing = is_falsely_whole && is_lost && !is_safe_elsewhere;
         if is_falsely_whole && is_safe_elsewhere {
             next.whole.remove(&me);
-            Some(Proposal { record: next, then: Then::Nothing })
+            let transition = Some(Transition::Dropped(me, "its data is missing or damaged"));
+            Some(Proposal { record: next, then: Then::Nothing, transition })
         } else if has_copy && (must_set_aside || !is_member) && is_safe_elsewhere && !record.whole.contains(&me) {
             Some(Proposal {
                 record: next,
                 then: Then::Order(if must_set_aside { Order::SetAside } else { Order::Delete(record.lineage.clone()) }),
+                transition: None,
             })
         } else {
-            (!has_copy && next.abandoned.remove(&me)).then_some(Proposal { record: next, then: Then::Nothing })
+            (!has_copy && next.abandoned.remove(&me)).then_some(Proposal {
+                record: next,
+                then: Then::Nothing,
+                transition: None,
+            })
         }
     }
 
@@ -348,8 +378,8 @@ impl Replica {
         self.unusable_since.is_some_and(|since| self.has_come(facts.now, since + RESIGN_AFTER))
     }
 
-    /// The record after this node's promotion, if it should become the primary now.
-    fn promotion(&mut self, facts: &Facts<'_>, record: &Record) -> Option<Record> {
+    /// The record after this node's promotion and the reason for it, if it should become the primary now.
+    fn promotion(&mut self, facts: &Facts<'_>, record: &Record) -> Option<(Record, &'static str)> {
         let Facts { me, observed, volume, .. } = *facts;
         let is_missing = !facts.alive.contains(&record.primary);
         self.primary_missing_since = is_missing.then(|| self.primary_missing_since.unwrap_or(facts.now));
@@ -365,7 +395,7 @@ impl Replica {
             let is_accepted =
                 volume.accepted.as_ref().is_some_and(|(node, epoch)| node == facts.name && *epoch == record.epoch);
             let goes_on = injected::is(Bug::StaleCopyGoesOn) && record.whole.is_disjoint(facts.alive);
-            return (is_accepted || goes_on).then(|| promotion.forked());
+            return (is_accepted || goes_on).then(|| (promotion.forked(), "the user accepted a stale replica"));
         }
         if facts.is_primary_restarting && record.in_use && record.primary != me {
             return None;
@@ -374,20 +404,26 @@ impl Replica {
             || !record.whole.contains(&record.primary)
             || self.primary_missing_since.is_some_and(|since| self.has_come(facts.now, since + TAKE_OVER_AFTER));
         let is_stuck = self.is_primary_stuck(facts, record);
-        let may_promote = if is_wanted {
-            record.primary == me
-                || is_gone
-                || !record.in_use
-                || is_stuck
-                || (is_missing && facts.usage == Usage::Leased)
+        let reason = if !is_wanted {
+            (needs_service(facts, record) && heir(facts, record, is_gone) == Some(me))
+                .then_some("the volume needs a primary and this replica is preferred")
+        } else if record.primary == me {
+            Some("this node was already the primary")
+        } else if is_gone {
+            Some("the primary is gone or out of sync")
+        } else if !record.in_use {
+            Some("a local pod needs the idle volume")
+        } else if is_stuck {
+            Some("the primary is unhealthy and a local pod holds the lease")
         } else {
-            needs_service(facts, record) && heir(facts, record, is_gone) == Some(me)
+            (is_missing && facts.usage == Usage::Leased)
+                .then_some("the primary is unreachable and a local pod holds the lease")
         };
         if is_missing || (is_stuck && !self.is_doubted) {
             // Otherwise the first flush would wait for it.
             promotion.whole.remove(&record.primary);
         }
-        may_promote.then_some(promotion)
+        reason.map(|reason| (promotion, reason))
     }
 
     /// Whether an unfit primary has kept the volume although this node's pod has the lease.

@@ -59,6 +59,16 @@ pub(super) enum Why {
     Renewal,
 }
 
+impl Why {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Vacancy => "no leader was reachable",
+            Self::Handover => "the previous leader transferred leadership",
+            Self::Renewal => "the leader needed a newer term",
+        }
+    }
+}
+
 impl Campaign {
     /// Whether a live leader of an earlier term is no reason to stop.
     pub(super) fn insists(&self) -> bool {
@@ -136,6 +146,7 @@ impl Election {
         let votes = !self.observers.contains(&self.me);
         let granted = votes && leader.is_none() && free && set >= self.record.voters.at;
         if granted && (self.record.term, self.record.voted_for) != (term, Some(from)) {
+            tracing::debug!(candidate = ?from, term, handover, "vote granted");
             (self.record.term, self.record.voted_for) = (term, Some(from));
             self.persist();
             self.follow(now, None);
@@ -252,6 +263,8 @@ impl Election {
                     campaign.granted.insert(self.me);
                 }
                 if campaign.granted.contains(&self.me) && wins(&campaign.granted) {
+                    let (term, reason) = (campaign.term, campaign.why.reason());
+                    tracing::debug!(term, votes = ?campaign.granted, needed, reason, "elected leader");
                     let leader_state =
                         LeaderState::new(campaign.term, campaign.since, std::mem::take(&mut campaign.vote_counts));
                     let tenure_ends = campaign.tenure_ends;

@@ -170,7 +170,7 @@ impl Election {
         let is_vote_void = self.record.vote_lost && self.record.voters.weights.contains_key(&self.me);
         let gives_way = (is_vote_void && self.is_quorate(leader_state, now)) || self.leads_needlessly(now);
         if gives_way && leader_state.asked.is_empty() {
-            self.hand_over(now);
+            self.hand_over(now, if is_vote_void { "the vote record was lost" } else { "this node roams" });
         }
     }
 

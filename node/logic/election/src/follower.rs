@@ -89,6 +89,10 @@ impl Election {
 
     /// Becomes a follower, possibly without a leader.
     pub(super) fn follow(&mut self, now: Instant, leader: Option<Followed>) {
+        if let (Role::Leader(_), Some(Followed { announcement, .. })) = (&self.role, &leader) {
+            let reason = "another leader takes precedence";
+            tracing::debug!(leader = ?announcement.leader, term = announcement.term, reason, "stepping down");
+        }
         if !matches!(self.role, Role::Follower) {
             self.role = Role::Follower;
             for timer in [Timer::Answers, Timer::Heartbeat, Timer::Tenure] {
@@ -125,6 +129,8 @@ impl Election {
         }
         // A leader that only others hear is kept until asking around shows that they do not either.
         if let Some(lost) = self.followed.take_if(|f| f.is_direct) {
+            let (leader, silent_for) = (lost.announcement.leader, now.since(lost.heard));
+            tracing::debug!(?leader, ?silent_for, reason = "heartbeat timed out", "leader lost");
             self.silent = Some(lost.announcement.leader);
         }
         let place = self.own_place().min(LAST_PLACE);

@@ -114,6 +114,7 @@ impl Election {
             leader_state.heard_half = now;
         }
         if now.since(leader_state.heard_half) >= self.config.check_quorum_timeout + self.slack {
+            tracing::debug!(reason = "most live peers stopped acknowledging heartbeats", "stepping down");
             return self.follow(now, None);
         }
         leader_state.beat += 1;
@@ -195,7 +196,7 @@ impl Election {
         }
         if self.disk_failing && !self.is_quorate(leader_state, now) {
             self.renewed = Some(now);
-            return self.hand_over(now);
+            return self.hand_over(now, "the disk cannot persist a vote");
         }
         if !self.may_campaign() {
             return;
@@ -248,7 +249,7 @@ impl Election {
 
     /// Ends the tenure by asking the next responsive node in rank to campaign, preferring one whose vote counts. A lone leader starts a new
     /// tenure, unless it is about to go: then it asks all again, since a request may have been lost or come at a bad moment.
-    pub(super) fn hand_over(&mut self, now: Instant) {
+    pub(super) fn hand_over(&mut self, now: Instant, reason: &'static str) {
         let successors = self.successors();
         let Role::Leader(leader_state) = &mut self.role else { return };
         let answers = |node: &NodeId| {
@@ -271,6 +272,7 @@ impl Election {
             return self.timers.set(Timer::Tenure, leader_state.tenure_ends);
         };
         leader_state.asked.insert(next);
+        tracing::debug!(to = ?next, term, reason, "transferring leadership");
         self.timers.set(Timer::Tenure, now + HANDOVER_PAUSE);
         self.send_now(next, &Frame::Handover { term });
     }

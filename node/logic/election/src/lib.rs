@@ -288,7 +288,7 @@ impl Election {
             Input::DiskFailing(refuses) => self.disk_failing = refuses,
             Input::DiskFailed(has_failed) => {
                 if !std::mem::replace(&mut self.disk_failed, has_failed) && has_failed {
-                    self.hand_over(now);
+                    self.hand_over(now, "the disk failed");
                 }
             }
             Input::RolledBack { term } => self.lose_vote(now, term),
@@ -307,11 +307,11 @@ impl Election {
             Input::Stay => (self.retiring, self.yielding) = (false, false),
             Input::Yield => {
                 (self.retiring, self.yielding) = (false, true);
-                self.hand_over(now);
+                self.hand_over(now, "this node was asked to yield");
             }
             Input::Retire => {
                 self.retiring = true;
-                self.hand_over(now);
+                self.hand_over(now, "this node is retiring as a voter");
             }
         }
         self.run_timers(now);
@@ -325,7 +325,7 @@ impl Election {
                 Timer::Turn => self.pre_vote(now),
                 Timer::Answers => self.on_no_answers(now),
                 Timer::Heartbeat => self.on_heartbeat_due(now),
-                Timer::Tenure => self.hand_over(now),
+                Timer::Tenure => self.hand_over(now, "the tenure ended or a transfer timed out"),
                 Timer::Search => {}
             }
         }
@@ -491,7 +491,7 @@ impl Election {
     fn stop(&mut self, now: Instant) {
         self.stopping = true;
         if matches!(self.role, Role::Leader(_)) {
-            self.hand_over(now);
+            self.hand_over(now, "this node is stopping");
         }
         self.follow(now, None);
     }

@@ -201,6 +201,11 @@ impl Responder {
         let left = match self.phase {
             Phase::Holding(beats) => return Some(self.beat(now_ms, beats)),
             Phase::Ending(role) => {
+                self.log_release(if role == Role::Pausing {
+                    "the daemon is restarting"
+                } else {
+                    "this node can no longer serve it"
+                });
                 self.wait(ArpState::Standby, now_ms + SILENCE_MS);
                 return Some(self.request(Ipv4Addr::UNSPECIFIED, role));
             }
@@ -217,6 +222,19 @@ impl Responder {
             self.wait(ArpState::Vacant, now_ms + RETRY_MS);
             return None;
         }
+        let reason = match (self.holder, &self.state) {
+            (Some(holder), _) if now_ms < holder.heard_ms + SILENCE_MS => "this node is better connected",
+            (Some(_), _) => "the previous holder stopped responding",
+            (None, ArpState::Standby) => "the previous holder released it or is gone",
+            (None, _) => "no response to ARP probes",
+        };
+        tracing::debug!(
+            address = %self.address,
+            mac = %mac_text(self.mac),
+            previous = self.holder.map(|holder| mac_text(holder.mac)),
+            reason,
+            "virtual IP acquired"
+        );
         self.state = ArpState::Held;
         self.holder = None;
         self.better_since_ms = None;
@@ -234,11 +252,13 @@ impl Responder {
         let gives_way = self.rank(packet.mac, packet.penalty) > self.rank(self.mac, self.penalty);
         match packet.role {
             None if packet.sender == self.address => {
+                self.log_release("another device uses the address");
                 self.wait(ArpState::Taken(packet.mac), now_ms + RETRY_MS);
                 None
             }
             Some(Role::Holder) if is_holding && !gives_way => Some(self.beat(now_ms, 0)),
             Some(Role::Holder) if is_holding => {
+                self.log_release("another holder takes precedence");
                 self.wait(ArpState::Standby, now_ms + SILENCE_MS);
                 Some(self.request(Ipv4Addr::UNSPECIFIED, Role::Holder))
             }
@@ -246,6 +266,7 @@ impl Responder {
             // A switch may flood what is meant for another.
             Some(Role::Referrer) => {
                 if frame.starts_with(&self.mac) && self.doubts_referrals_until_ms <= now_ms {
+                    self.log_release("a peer reported another holder");
                     self.wait(ArpState::Standby, now_ms + SILENCE_MS);
                 }
                 None
@@ -297,6 +318,12 @@ impl Responder {
         let mut frame = self.request(Ipv4Addr::UNSPECIFIED, Role::Referrer);
         frame[..6].copy_from_slice(&to);
         frame
+    }
+
+    fn log_release(&self, reason: &'static str) {
+        if self.state == ArpState::Held {
+            tracing::debug!(address = %self.address, reason, "virtual IP released");
+        }
     }
 
     fn wait(&mut self, state: ArpState, until_ms: u64) {

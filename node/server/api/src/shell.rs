@@ -338,7 +338,8 @@ impl Shell {
             websocket::token_to_bearer(request.headers_mut());
             let mut line = AuditGuard::begin(self.clone(), Entry::begin(origin, &request));
             // Only the path: queries may be sensitive, and headers hold the token.
-            let span = tracing::debug_span!("api", method = %request.method(), path = request.uri().path());
+            let span =
+                tracing::debug_span!("api", method = %request.method(), path = logged_path(request.uri().path()));
             let limit = route.map_or(REQUEST_LIMIT, |route| route.timeout);
             let work = Box::pin(self.admitted(origin, certificate, route, request, &mut line));
             let handled = self.limited(limit, work).instrument(span.clone()).await;
@@ -548,4 +549,9 @@ impl Shell {
             }
         }
     }
+}
+
+/// Omits the part of a path that is forwarded to a pod or Service, since applications put tokens there.
+fn logged_path(path: &str) -> &str {
+    path.split_inclusive("/proxy/").next().unwrap_or(path)
 }

@@ -28,6 +28,10 @@ impl Pod {
         if is_at_work && !self.is_halted && !self.overdue && !self.is_stopping() {
             (self.overdue, self.is_interrupted) = (true, true);
         }
+        if !self.is_halted {
+            let reason = "this node is shutting down";
+            tracing::debug!(namespace = %self.identity.namespace, pod = %self.identity.name, reason, "stopping pod");
+        }
         self.is_halted = true;
     }
 

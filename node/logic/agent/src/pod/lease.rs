@@ -17,13 +17,25 @@ impl Pod {
     /// Kills its containers once its lease has ended. The watchdog does the same; either is enough.
     pub(crate) fn enforce_lease(&mut self, ctx: &mut Context<'_>) {
         let Some(until) = ctx.lease_until else { return };
-        if until > ctx.now.mono {
+        let is_held = until > ctx.now.mono;
+        self.log_lease(is_held);
+        if is_held {
             return ctx.wake_at(until);
         }
         if self.kill(ctx) {
             let message = "Killed its containers: no leader with a majority of the voters has renewed its lease";
             self.event(true, "LeaseExpired", message.to_owned(), ctx);
         }
+    }
+
+    fn log_lease(&mut self, is_held: bool) {
+        let (change, reason) = match (self.logged_lease.replace(is_held), is_held) {
+            (None, false) => ("waiting for lease", "needs a quorate leader, and any previous lease must expire"),
+            (None | Some(false), true) => ("lease acquired", "a quorate leader found no other unexpired lease"),
+            (Some(true), false) => ("lease ended", "released, or not renewed in time"),
+            (Some(true), true) | (Some(false), false) => return,
+        };
+        tracing::debug!(namespace = %self.identity.namespace, pod = %self.identity.name, reason, "{change}");
     }
 
     /// Kills its containers if a replicated volume has failed or was taken over, or if a claim has another folder now. They start again

@@ -87,6 +87,29 @@ pub(super) fn condition(view: &View, slot: &SlotView, needs: &PodNeeds) -> Condi
     }
 }
 
+/// Why a plan made from `view` changes a slot's placement. Scans all pod sets, so it is meant for debug logs only.
+#[must_use]
+pub fn placement_reason(view: &View, key: &ObjectKey) -> &'static str {
+    let owner = key.owner();
+    let mut sets = view.workloads.iter().flat_map(|workload| workload.sets.iter());
+    let current = sets.find(|set| owner.as_ref() == Some(&set.key)).and_then(|set| {
+        let slot = set.slots.iter().find(|slot| slot.key == *key)?;
+        Some(condition(view, slot, &set.spec.template.needs))
+    });
+    match current {
+        None => "new or standalone pod",
+        Some(Condition::Vacant) => "the replica has no pod",
+        Some(Condition::Held | Condition::HeldUntil(_)) => "a controller is moving, updating or preempting the pod",
+        Some(Condition::Gone) => "the previous node left the cluster",
+        Some(Condition::Lost) => "the previous node is unreachable or shutting down",
+        Some(Condition::Unfit(_)) => "the previous node is unhealthy",
+        Some(Condition::Ended) => "the previous pod terminated or was rejected",
+        Some(Condition::EvictedByTaint(_)) => "the previous node has a NoExecute taint",
+        Some(Condition::DeviceMoved) => "the pod's device is on another node",
+        Some(Condition::ClaimMoved) => "the pod's volume is on another node",
+    }
+}
+
 /// Only its node knows whose stick was pulled, and that the container has ended. Without a free one elsewhere the pod stays, since the
 /// stick may come back.
 fn follows_device(view: &View, node: &NodeView, pod: &PodView, needs: &PodNeeds) -> bool {

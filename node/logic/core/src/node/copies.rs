@@ -117,6 +117,12 @@ impl Node {
     pub(super) fn step_copies(&mut self, now: Now) -> bool {
         self.copies.deletions.date(now);
         for (id, outcome) in self.decisions.take_own_replies() {
+            if outcome.is_ok()
+                && let Some(key) = self.copies.proposals.get(&id)
+                && let Some(proposal) = self.copies.local.get(key).and_then(|local| local.replica.open_proposal())
+            {
+                self.log_replica(key, proposal);
+            }
             let local = self.copies.proposals.remove(&id).and_then(|key| self.copies.local.get_mut(&key));
             local.into_iter().for_each(|local| local.replica.decided(now.mono, outcome.is_ok(), &mut self.rng));
             self.copies.is_due = true;

@@ -146,7 +146,7 @@ impl Node {
         plan.items.splice(..0, self.record_held_pods());
         let next = plan.next.unwrap_or(Instant(u64::MAX)).min(now.mono + RECONCILE_EVERY);
         let is_cut = plan.is_cut;
-        self.carry_out(now, plan);
+        self.carry_out(now, &view, plan);
         if is_cut {
             // What is left of the plan is known to be needed, and waits for nothing.
             self.reconcile_wanted = true;
@@ -157,7 +157,7 @@ impl Node {
         }
     }
 
-    fn carry_out(&mut self, now: Now, plan: Plan) {
+    fn carry_out(&mut self, now: Now, view: &View, plan: Plan) {
         let mut envelopes: Vec<Arc<Envelope>> = Vec::new();
         let mut unschedulable = BTreeMap::new();
         let mut placed = Vec::new();
@@ -177,7 +177,10 @@ impl Node {
                     envelopes.extend(self.edit_own(now, &key, &edits, message));
                     placed.push((key, edits));
                 }
-                Step::Delete { key } => envelopes.extend(self.store.delete(now, &key)),
+                Step::Delete { key } => {
+                    tracing::debug!(object = %key, reason = "no longer desired", "deleting object");
+                    envelopes.extend(self.store.delete(now, &key));
+                }
                 Step::Event(event) => self.event(event),
                 Step::Unschedulable { slot, message } => {
                     unschedulable.insert(slot.to_string(), message);
@@ -192,10 +195,12 @@ impl Node {
         }
         for (key, edits) in placed {
             if edits.iter().any(|edit| &*edit.path == PLACEMENT_LEAF) {
+                self.log_placement(view, &key);
                 self.emit_scheduled(now, &key);
             }
         }
         if unschedulable != self.reported_unschedulable {
+            self.log_unschedulable(&unschedulable);
             let entries: Vec<(&String, &String)> = unschedulable.iter().collect();
             let body = if entries.is_empty() { Vec::new() } else { postcard::to_stdvec(&entries).unwrap_or_default() };
             self.publish(now, SCHEDULING, &body);

@@ -5,7 +5,7 @@ use skein_agent as agent;
 use skein_crdt_state::ObjectKey;
 use skein_gossip::{NodeId, Now};
 use skein_model::lease::restart::Record;
-use skein_model::lease::{Grantor, Request};
+use skein_model::lease::{Grantor, Request, TAKEOVER};
 use skein_model::objects::partition::PartitionPolicy;
 use skein_model::release::Feature;
 
@@ -48,7 +48,11 @@ impl Node {
         self.grantor.take_if(|grantor| !leadership.mine || grantor.term() != leadership.term);
         if leadership.mine && leadership.quorate {
             let since = self.earlier_terms_ended(now.mono, leadership.term);
-            self.grantor.get_or_insert_with(|| Grantor::new(leadership.term, since));
+            self.grantor.get_or_insert_with(|| {
+                let reason = "leases from earlier terms must expire first";
+                tracing::debug!(wait = ?(since + TAKEOVER).since(now.mono), reason, "delaying new leases");
+                Grantor::new(leadership.term, since)
+            });
         }
         let Some(grantor) = self.grantor.as_mut().filter(|grantor| grantor.is_waiting()) else { return false };
         let Some(confirmed_at) = self.election.confirmed_at(now) else { return false };

@@ -61,6 +61,7 @@ impl Node {
 
     /// Adds an event to the ring, or increments a duplicate's count.
     pub(super) fn event(&mut self, event: Event) {
+        super::logging::log_event(&event);
         match self.events.ring.iter().position(|known| event.repeats(known)) {
             Some(at) => {
                 let known = self.events.ring.remove(at);

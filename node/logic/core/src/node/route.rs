@@ -284,6 +284,7 @@ impl Node {
     }
 
     fn hear_membership(&mut self, now: Now, output: membership::Output) {
+        self.log_membership(now, &output);
         match output {
             membership::Output::Send { to, bytes } => self.send(to, &Frame::Membership(bytes), None),
             membership::Output::Alive(peer) => {
@@ -362,6 +363,7 @@ impl Node {
             }
             election::Output::Compare { peer, at } => self.compare_decisions(now, peer, at),
             election::Output::Changed(leadership) => {
+                self.log_leadership(&leadership);
                 self.majority.note(now, leadership.quorate);
                 self.vote.is_due = true;
                 if leadership.mine && leadership.quorate {

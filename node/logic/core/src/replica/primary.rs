@@ -11,7 +11,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Rng};
 use skein_model::copies::{Link, Order, Record, Service, Serving, Usage};
 
-use super::{Facts, Proposal, Then};
+use super::{Facts, Proposal, Then, Transition};
 
 /// How long a new service waits for the whole copies of reachable nodes. After a power cut they start at about the same time, and one of
 /// them may be the newer.
@@ -40,7 +40,7 @@ pub(super) fn step(
 ) -> Option<Proposal> {
     if record.epoch < service.epoch {
         // A restarted daemon has not heard of its own promotion again. If a majority does not know it either, its voters were removed.
-        return Some(Proposal { record: record.next(), then: Then::Order(Order::Keep) });
+        return Some(Proposal { record: record.next(), then: Then::Order(Order::Keep), transition: None });
     }
     service.bytes = facts.volume.bytes;
     let is_salvaging = facts.has_salvage && facts.volume.awaits_salvage();
@@ -51,9 +51,7 @@ pub(super) fn step(
     let serving = facts.observed.serving.as_ref().filter(|serving| serving.service.epoch == service.epoch)?;
     let link = |node: &NodeId| serving.links.get(node).copied().unwrap_or_default();
     if record.whole.iter().any(|node| link(node) == Link::Ahead) {
-        let mut next = Record { in_use: false, ..record.next() };
-        next.whole.remove(&facts.me);
-        return Some(Proposal { record: next, then: Then::Order(Order::Keep) });
+        return Some(resign(facts.me, record));
     }
     let is_wanted = facts.usage >= Usage::Wanted;
     // Once an unmount is ordered, it must be seen to be over: otherwise an old observation would pass for the new mount.
@@ -95,7 +93,34 @@ pub(super) fn step(
         service.required.retain(|node, _| !leaving.contains(node));
     }
     // A node that is not whole here leaves by a decision too: its entry may still be under way.
-    (next != *record || !leaving.is_empty()).then(|| Proposal { record: next.next(), then: Then::Release(leaving) })
+    (next != *record || !leaving.is_empty()).then(|| Proposal {
+        record: next.next(),
+        then: Then::Release(leaving),
+        transition: transition(record, &next),
+    })
+}
+
+/// Stops serving, because another in-sync replica is ahead of this one.
+fn resign(me: NodeId, record: &Record) -> Proposal {
+    let mut next = Record { in_use: false, ..record.next() };
+    next.whole.remove(&me);
+    let transition = Some(Transition::Dropped(me, "another replica has newer data"));
+    Proposal { record: next, then: Then::Order(Order::Keep), transition }
+}
+
+/// The first difference between the in-sync replicas of two records.
+fn transition(record: &Record, next: &Record) -> Option<Transition> {
+    let Some(node) = record.whole.difference(&next.whole).next() else {
+        return next.whole.difference(&record.whole).next().copied().map(Transition::InSync);
+    };
+    let reason = if next.abandoned.contains(node) {
+        "its data has diverged"
+    } else if next.members.contains(node) {
+        "it stopped acknowledging writes"
+    } else {
+        "it is no longer a desired replica"
+    };
+    Some(Transition::Dropped(*node, reason))
 }
 
 /// Puts what others need to know of the primary's copy into the record.
