@@ -16,13 +16,15 @@ const CONTAINED: [&str; 2] = ["automerge-", "hexane-"];
 const QUIET: &str = "libp2p=error,libp2p_mdns::behaviour::iface=off,yamux=error,multistream=error,hyper=error,h2=error,rustls=error,bollard=error,automerge=error,boringtun=off";
 
 /// Module names that users' log settings may contain, each with the target under which that code logs.
-const PARTS: [(&str, &str); 20] = [
+const PARTS: [(&str, &str); 22] = [
     ("skein_actions", "skein_handle::actions"),
+    ("skein_api::shell", "skein_api::state"),
     ("skein_devices", "skein_runtime::devices"),
     ("skein_dial", "skein_api::outbound"),
     ("skein_node::api", "skein_api"),
     ("skein_node::api::history", "skein_undo"),
     ("skein_node::api::page", "skein_page"),
+    ("skein_node::api::shell", "skein_api::state"),
     ("skein_node::daemon", "skein_handle"),
     ("skein_node::daemon", "skein_inspect"),
     ("skein_node::daemon", "skein_members"),

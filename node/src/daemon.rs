@@ -299,7 +299,7 @@ async fn leave_other_cluster(config: &DaemonConfig) {
 
 /// Makes room for the membership that was just granted. Volumes stay where they are. `old_id`: that was granted to the next key.
 fn set_state_aside(dir: &Path, old_id: Option<NodeId>) -> Result<(), IdentityError> {
-    let when = skein_kube::time::rfc3339(api::shell::now_ms()).replace(':', "-");
+    let when = skein_kube::time::rfc3339(api::state::now_ms()).replace(':', "-");
     let folder = identity::archive_cluster_data(dir, &when)?;
     warn!(folder = %folder.display(), "the previous cluster data was moved to a folder of its own");
     old_id.map_or(Ok(()), |old_id| identity::use_next_key(dir, old_id))
@@ -309,7 +309,7 @@ fn set_state_aside(dir: &Path, old_id: Option<NodeId>) -> Result<(), IdentityErr
 fn open_state(dir: &std::path::Path, is_member: bool) -> Result<(disk::Database, disk::Rows), DaemonError> {
     match disk::open(dir) {
         Err(error) if error.is_damage() && is_member && !identity::load_addresses(dir).is_empty() => {
-            let when = skein_kube::time::rfc3339(api::shell::now_ms()).replace(':', "-");
+            let when = skein_kube::time::rfc3339(api::state::now_ms()).replace(':', "-");
             let kept = disk::set_aside(dir, &when)?;
             warn!(kept = %kept.display(), "{}; it is set aside, and the state is taken from the other members", error.cause());
             Ok(disk::open(dir)?)

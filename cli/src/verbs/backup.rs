@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_backup::{Location, Options, Repository, Schedule, SecretKey, Summary, size};
 use skein_backup_jobs::{Progress, Request};
 

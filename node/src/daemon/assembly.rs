@@ -41,7 +41,7 @@ use tracing::{error, info, warn};
 
 use super::backend::Daemon;
 use super::background::{follow_addresses, remember};
-use super::core_task::{self, Shell};
+use super::core_task::{self, CoreIo};
 use super::enter::Entry;
 use super::events::forward;
 use super::features::{self, States};
@@ -163,7 +163,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let (copy_orders, book) = (watch::Sender::default(), Arc::new(Mutex::new(entry.book)));
     let (rotations_sender, rotations) = watch::channel(None);
     let witness = Driver::new(&node, &handle, &wanted);
-    let shell = Shell {
+    let io = CoreIo {
         clock,
         handle: handle.clone(),
         net: net.clone(),
@@ -177,7 +177,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         copies: copy_orders.clone(),
         witness: witness.clone(),
     };
-    let core_task = core_thread.spawn(core_task::run(Box::new(node), receiver, shell));
+    let core_task = core_thread.spawn(core_task::run(Box::new(node), receiver, io));
     let running = Running {
         me,
         cluster: entry.cluster,
@@ -243,7 +243,8 @@ fn connect(config: &DaemonConfig, running: &Running) -> (Arc<Daemon>, Arc<Handle
     });
     let addresses = running.addresses.clone();
     let url = Box::new(move || addresses.api().first().map(|at| format!("https://{at}")).unwrap_or_default());
-    let api = api::shell::Shell::new(daemon.clone(), metrics.clone(), key_manager.identity(), cluster.to_string(), url);
+    let api =
+        api::state::ApiState::new(daemon.clone(), metrics.clone(), key_manager.identity(), cluster.to_string(), url);
     let node = Handle {
         me,
         cluster,
@@ -379,7 +380,7 @@ fn node_config(
         built_in: skein_kube::built_in::all(),
         merge_cache: MergeCache::new(MergeCacheLimits::DAEMON),
         serves_api: true,
-        ca_certificate: entry.epochs.authorities(api::shell::now_ms()),
+        ca_certificate: entry.epochs.authorities(api::state::now_ms()),
         keyring: entry.epochs.keyring(),
         tenure: TENURE,
         trash_days: config.trash_days.unwrap_or(skein_history::trash::DEFAULT_DAYS),

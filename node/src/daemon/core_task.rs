@@ -36,7 +36,7 @@ const INPUTS_AT_ONCE: usize = 64;
 const YIELD_AFTER: Duration = Duration::from_micros(500);
 
 /// The IO handles that execute the core's effects.
-pub(crate) struct Shell {
+pub(crate) struct CoreIo {
     pub(crate) clock: Clock,
     pub(crate) handle: CoreHandle,
     pub(crate) net: NetHandle,
@@ -55,40 +55,40 @@ pub(crate) struct Shell {
 }
 
 /// Runs the core until it is told to stop or all handles are gone.
-pub(crate) async fn run(mut node: Box<Node>, mut receiver: mpsc::Receiver<ToCore>, mut shell: Shell) {
-    node.handle(shell.clock.now(), Input::Fences(shell.clock.import(shell.runtime.fences())));
-    shell.handle.note_kinds(node.store().objects().map(|object| object.key().kind()));
+pub(crate) async fn run(mut node: Box<Node>, mut receiver: mpsc::Receiver<ToCore>, mut io: CoreIo) {
+    node.handle(io.clock.now(), Input::Fences(io.clock.import(io.runtime.fences())));
+    io.handle.note_kinds(node.store().objects().map(|object| object.key().kind()));
     let mut held = Held::default();
     let mut inputs = Vec::with_capacity(INPUTS_AT_ONCE);
     let mut slept = Duration::ZERO;
     let mut worked = Duration::ZERO;
-    let mut woke = shell.clock.now().mono;
+    let mut woke = io.clock.now().mono;
     loop {
-        shell.handle.set_state_full(node.is_state_full());
+        io.handle.set_state_full(node.is_state_full());
         while let Some(effect) = node.poll_effect() {
-            if let Some(answer) = carry_out(&shell, &node, &mut held, effect) {
-                node.handle(shell.clock.now(), answer);
+            if let Some(answer) = carry_out(&io, &node, &mut held, effect) {
+                node.handle(io.clock.now(), answer);
             }
         }
         while let Some(action) = node.poll_network() {
-            network::carry_out(action, &shell.network, &shell.runtime);
+            network::carry_out(action, &io.network, &io.runtime);
         }
-        let deadline = node.poll_timeout().map(|at| shell.clock.deadline(at));
-        worked += shell.clock.now().mono.since(woke);
+        let deadline = node.poll_timeout().map(|at| io.clock.deadline(at));
+        worked += io.clock.now().mono.since(woke);
         if worked >= YIELD_AFTER {
             worked = Duration::ZERO;
             tokio::task::yield_now().await;
         }
-        let next = receive(&mut shell.written, &mut receiver, deadline, &mut inputs);
-        (node, ()) = shell.handle.wait_for_input(node, shell.clock, next).await;
-        let now = shell.clock.now();
+        let next = receive(&mut io.written, &mut receiver, deadline, &mut inputs);
+        (node, ()) = io.handle.wait_for_input(node, io.clock, next).await;
+        let now = io.clock.now();
         woke = now.mono;
         if node.poll_timeout().is_some_and(|at| now.mono.since(at) >= STALL_THRESHOLD) {
             // Fire overdue timers first, so that no request is answered from expired state.
             node.handle(now, Input::Timeout);
         }
-        if shell.clock.slept() >= slept + SLEEP_THRESHOLD {
-            slept = shell.clock.slept();
+        if io.clock.slept() >= slept + SLEEP_THRESHOLD {
+            slept = io.clock.slept();
             node.handle(now, Input::Slept);
         }
         // Writes that have queued up go in together, so that they can be one group.
@@ -97,18 +97,18 @@ pub(crate) async fn run(mut node: Box<Node>, mut receiver: mpsc::Receiver<ToCore
             match input {
                 ToCore::Input(input) => {
                     if let Input::Persisted(batch) = *input {
-                        held.release(&shell, batch);
+                        held.release(&io, batch);
                     }
                     match *input {
                         Input::Write(id, request) => writes.push((id, *request)),
-                        input => node.handle(shell.clock.now(), input),
+                        input => node.handle(io.clock.now(), input),
                     }
                 }
-                ToCore::Query(ask) => ask(&mut node, shell.clock.now()),
+                ToCore::Query(ask) => ask(&mut node, io.clock.now()),
                 ToCore::Stop => return,
             }
         }
-        let now = shell.clock.now();
+        let now = io.clock.now();
         if !writes.is_empty() {
             node.handle(now, Input::Writes(writes));
         }
@@ -144,57 +144,57 @@ async fn sleep_until(deadline: Option<tokio::time::Instant>) {
 }
 
 /// Returns the answer, if the effect has one at once.
-fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) -> Option<Input> {
+fn carry_out(io: &CoreIo, node: &Node, held: &mut Held, effect: Effect) -> Option<Input> {
     match effect {
         Effect::Send { to, lane, bytes, after } => {
             let bytes = Bytes::from_owner(bytes);
             match after {
                 Some(batch) if batch > held.on_disk => held.hold(batch, to, lane, bytes),
-                _ => shell.net.send(to, net_lane(lane), bytes),
+                _ => io.net.send(to, net_lane(lane), bytes),
             }
         }
         Effect::Persist { batch, records, again } => {
             debug!(batch, records = records.len(), "persist");
-            shell.disk.persist(batch, records, again);
+            io.disk.persist(batch, records, again);
         }
-        Effect::Act(action) => shell.runtime.act(action),
-        Effect::Fences(fences) => shell.runtime.fence(&shell.clock.export(fences)),
-        Effect::ConfirmFences => return Some(Input::FencesInForce(shell.runtime.are_fences_in_force())),
-        Effect::Copy(volume, order) => copies::order(&shell.copies, volume, order),
-        Effect::Witness(request) => shell.witness.submit(node, request),
+        Effect::Act(action) => io.runtime.act(action),
+        Effect::Fences(fences) => io.runtime.fence(&io.clock.export(fences)),
+        Effect::ConfirmFences => return Some(Input::FencesInForce(io.runtime.are_fences_in_force())),
+        Effect::Copy(volume, order) => copies::order(&io.copies, volume, order),
+        Effect::Witness(request) => io.witness.submit(node, request),
         Effect::Written(id, result) => {
-            if let Some(Waiter::Write(waiter)) = shell.handle.answer(id) {
+            if let Some(Waiter::Write(waiter)) = io.handle.answer(id) {
                 // The client may have gone away; the write still takes effect.
                 let _ = waiter.send(result);
             }
         }
         Effect::Introduce { to, proof } => {
-            let (net, core, cluster) = (shell.net.clone(), shell.handle.clone(), node.store().cluster());
-            let addresses = addresses_of(shell, node, &to);
+            let (net, core, cluster) = (io.net.clone(), io.handle.clone(), node.store().cluster());
+            let addresses = addresses_of(io, node, &to);
             tokio::spawn(introduction::make(net, core, cluster, (to, addresses), proof));
         }
         Effect::Admitted(id, result) | Effect::IntroductionReply(id, result) => {
-            if let Some(Waiter::Admit(waiter)) = shell.handle.answer(id) {
+            if let Some(Waiter::Admit(waiter)) = io.handle.answer(id) {
                 let _ = waiter.send(result);
             }
         }
         Effect::Left(id, result) => {
-            if let Some(Waiter::Leave(waiter)) = shell.handle.answer(id) {
+            if let Some(Waiter::Leave(waiter)) = io.handle.answer(id) {
                 let _ = waiter.send(result);
             }
         }
         Effect::Rotated(id, result) => {
-            if let Some(Waiter::Rotate(waiter)) = shell.handle.answer(id) {
+            if let Some(Waiter::Rotate(waiter)) = io.handle.answer(id) {
                 let _ = waiter.send(result);
             }
         }
         Effect::Rotations(rotations) => {
             let convert = |rotation: &Rotation| KeyRotation { epoch: rotation.epoch, lapse_ms: rotation.lapse_ms };
-            shell.rotations.send_replace(Some(rotations.iter().map(convert).collect()));
+            io.rotations.send_replace(Some(rotations.iter().map(convert).collect()));
         }
-        Effect::Dial(peer) => shell.net.dial(peer, ways_to(shell, node, &peer)),
-        Effect::Members(members) => set_members(shell, &members),
-        Effect::Changed(changes) => shell.handle.publish(changes),
+        Effect::Dial(peer) => io.net.dial(peer, ways_to(io, node, &peer)),
+        Effect::Members(members) => set_members(io, &members),
+        Effect::Changed(changes) => io.handle.publish(changes),
         Effect::Leadership(leadership) => {
             let name = |id: &NodeId| node.store().members().get(id).map_or_else(|| id.short(), |m| m.name.clone());
             let leader = leadership.leader.as_ref().map(name);
@@ -207,7 +207,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) -> Opt
                 "leadership"
             );
         }
-        Effect::Offence { peer, offence, what } => shell.net.offence(peer, offence, what),
+        Effect::Offence { peer, offence, what } => io.net.offence(peer, offence, what),
         Effect::Notice(text) => warn!("{text}"),
     }
     None
@@ -221,19 +221,19 @@ fn net_lane(lane: Lane) -> skein_net::Lane {
 }
 
 /// Updates the member set and disconnects former members immediately.
-fn set_members(shell: &Shell, members: &BTreeSet<NodeId>) {
+fn set_members(io: &CoreIo, members: &BTreeSet<NodeId>) {
     let before = {
-        let mut access = shell.access.write().unwrap_or_else(PoisonError::into_inner);
+        let mut access = io.access.write().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *access, members.clone())
     };
     for gone in before.difference(members) {
-        shell.net.disconnect(*gone);
+        io.net.disconnect(*gone);
     }
-    shell.net.access_changed();
+    io.net.access_changed();
 }
 
-fn ways_to(shell: &Shell, node: &Node, peer: &NodeId) -> skein_net::Ways {
-    let addrs = addresses_of(shell, node, peer);
+fn ways_to(io: &CoreIo, node: &Node, peer: &NodeId) -> skein_net::Ways {
+    let addrs = addresses_of(io, node, peer);
     let port =
         skein_handle::members::status_of(node, peer).and_then(|status| status.peer_addresses.first()?.parse().ok());
     let tunnel =
@@ -248,8 +248,8 @@ fn ways_to(shell: &Shell, node: &Node, peer: &NodeId) -> skein_net::Ways {
 }
 
 /// A peer's reported addresses, then its previously known ones. Also updates the address book.
-fn addresses_of(shell: &Shell, node: &Node, peer: &NodeId) -> Vec<SocketAddr> {
-    let mut book = shell.book.lock().unwrap_or_else(PoisonError::into_inner);
+fn addresses_of(io: &CoreIo, node: &Node, peer: &NodeId) -> Vec<SocketAddr> {
+    let mut book = io.book.lock().unwrap_or_else(PoisonError::into_inner);
     let known = book.entry(*peer).or_default();
     let mut addresses = skein_handle::members::addresses_of(node, peer);
     addresses.extend(known.iter().filter(|at| !addresses.contains(at)).copied().collect::<Vec<_>>());
@@ -276,12 +276,12 @@ impl Held {
         }
     }
 
-    fn release(&mut self, shell: &Shell, batch: u64) {
+    fn release(&mut self, io: &CoreIo, batch: u64) {
         self.on_disk = self.on_disk.max(batch);
         let later = self.frames.split_off(&(batch + 1));
         for (to, lane, bytes) in std::mem::replace(&mut self.frames, later).into_values().flatten() {
             self.count -= 1;
-            shell.net.send(to, net_lane(lane), bytes);
+            io.net.send(to, net_lane(lane), bytes);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::writer::{Address, Writer};
 use skein_core::node::Node;
 use skein_handle::Handle;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use skein_api::backend::Stopped;
-use skein_api::shell::Shell;
+use skein_api::state::ApiState;
 use skein_handle::addresses::{home_networks, reachable};
 use skein_handle::core_handle::CoreHandle;
 use skein_net::NetHandle;
@@ -17,7 +17,7 @@ use tracing::info;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Applies the node's offer once. Call it before the API listens.
-pub(super) async fn apply(core: &CoreHandle, net: &NetHandle, api: &Shell) -> Result<Offer, Stopped> {
+pub(super) async fn apply(core: &CoreHandle, net: &NetHandle, api: &ApiState) -> Result<Offer, Stopped> {
     let (offer, moving) = core.query(|node, _| (node.offer(), node.moving_api())).await?;
     api.set_moving_address(moving);
     api.is_guarded.store(offer == Offer::Guarded, Ordering::Relaxed);
@@ -27,7 +27,7 @@ pub(super) async fn apply(core: &CoreHandle, net: &NetHandle, api: &Shell) -> Re
 }
 
 /// Follows the node's offer until the core stops.
-pub(super) async fn follow(core: CoreHandle, net: NetHandle, api: Arc<Shell>) {
+pub(super) async fn follow(core: CoreHandle, net: NetHandle, api: Arc<ApiState>) {
     let mut logged = Offer::All;
     while let Ok(offer) = apply(&core, &net, &api).await {
         if std::mem::replace(&mut logged, offer) != offer {

@@ -15,7 +15,7 @@ use skein_api::body::Body;
 use skein_api::http::{Request, Response, StatusCode};
 use skein_api::metrics::Metrics;
 use skein_api::server::{SOCKET_FILE, Server, listen};
-use skein_api::shell::{Shell, now_ms};
+use skein_api::state::{ApiState, now_ms};
 use skein_pki::client::Issued;
 use skein_pki::epochs::Epochs;
 use skein_pki::token::{Claims, TokenKey};
@@ -31,7 +31,7 @@ use crate::fake::features::table;
 pub struct World {
     pub fake: Arc<Fake>,
     pub server: Server,
-    pub shell: Arc<Shell>,
+    pub api: Arc<ApiState>,
     pub secrets: ClusterSecrets,
     pub identity: Arc<ServerIdentity>,
     pub metrics: Arc<Metrics>,
@@ -50,7 +50,7 @@ impl World {
             Arc::new(ServerIdentity::new(Epochs::founded(secrets.clone()), ["goose".to_owned()], []).unwrap());
         let metrics = Arc::new(Metrics::default());
         let url = "https://127.0.0.1:7443".to_owned();
-        let shell = Arc::new(Shell::new(
+        let api = Arc::new(ApiState::new(
             fake.clone(),
             metrics.clone(),
             identity.clone(),
@@ -58,8 +58,8 @@ impl World {
             Box::new(move || url.clone()),
         ));
         let dir = tempfile::tempdir().unwrap();
-        let server = listen(shell.clone(), table(&fake), "127.0.0.1:0".parse().unwrap(), dir.path()).await.unwrap();
-        World { fake, server, shell, secrets, identity, metrics, dir }
+        let server = listen(api.clone(), table(&fake), "127.0.0.1:0".parse().unwrap(), dir.path()).await.unwrap();
+        World { fake, server, api, secrets, identity, metrics, dir }
     }
 
     /// A request over TLS with the administrator's token.
@@ -294,7 +294,7 @@ pub async fn listen_again(
     dir: &std::path::Path,
 ) -> Result<Server, skein_api::server::ListenError> {
     let identity = Arc::new(ServerIdentity::new(Epochs::founded(world.secrets.clone()), [], []).unwrap());
-    let shell =
-        Shell::new(world.fake.clone(), world.metrics.clone(), identity, "home".to_owned(), Box::new(String::new));
-    listen(Arc::new(shell), table(&world.fake), address, dir).await
+    let api =
+        ApiState::new(world.fake.clone(), world.metrics.clone(), identity, "home".to_owned(), Box::new(String::new));
+    listen(Arc::new(api), table(&world.fake), address, dir).await
 }

@@ -4,17 +4,23 @@ use std::sync::Arc;
 
 use serde_json::json;
 use skein_api::audit::{AUDIT_FILE, Audit};
-use skein_api::shell::Shell;
+use skein_api::state::ApiState;
 use skein_gossip::NodeId;
 use skein_members::clients::{Enrollee, admit, check};
 
 use crate::client::World;
 
 /// A member's API state, as admission uses it.
-fn shell(world: &World) -> Arc<Shell> {
+fn api_state(world: &World) -> Arc<ApiState> {
     world.fake.put("Namespace", "", "kube-system", &json!({}));
     let (fake, metrics, identity) = (world.fake.clone(), world.metrics.clone(), world.identity.clone());
-    Arc::new(Shell::new(fake, metrics, identity, "home".to_owned(), Box::new(|| "https://127.0.0.1:7443".to_owned())))
+    Arc::new(ApiState::new(
+        fake,
+        metrics,
+        identity,
+        "home".to_owned(),
+        Box::new(|| "https://127.0.0.1:7443".to_owned()),
+    ))
 }
 
 fn enrollee(user: &str) -> Enrollee<'_> {
@@ -24,13 +30,13 @@ fn enrollee(user: &str) -> Enrollee<'_> {
 #[tokio::test]
 async fn nobody_new_is_called_as_the_administrator_is() {
     let world = World::new().await;
-    let shell = shell(&world);
+    let api = api_state(&world);
     for name in ["admin", "root", "system:node"] {
-        check(&shell, name).await.unwrap_err();
+        check(&api, name).await.unwrap_err();
         let got = world.socket("POST", "/skein/v1/users").json(&json!({"user": name})).send().await;
         assert_eq!(got.status.as_u16(), 400, "{name}");
     }
-    check(&shell, "alice").await.unwrap();
+    check(&api, "alice").await.unwrap();
     let got = world.socket("POST", "/skein/v1/revoke").json(&json!({"user": "admin"})).send().await;
     assert_eq!(got.status.as_u16(), 200, "what an earlier version gave out can be taken back: {}", got.text);
 }
@@ -38,14 +44,14 @@ async fn nobody_new_is_called_as_the_administrator_is() {
 #[tokio::test]
 async fn a_name_that_somebody_else_was_given_meanwhile_is_given_to_nobody() {
     let world = World::new().await;
-    let shell = shell(&world);
-    check(&shell, "alice").await.unwrap();
-    check(&shell, "bob").await.unwrap();
+    let api = api_state(&world);
+    check(&api, "alice").await.unwrap();
+    check(&api, "bob").await.unwrap();
     // Both are let in elsewhere before they are here: one with another role, one with the same.
     world.bind("alice", "edit", "default");
-    admit(&shell, enrollee("bob"), "view").await.unwrap();
+    admit(&api, enrollee("bob"), "view").await.unwrap();
     for name in ["alice", "bob"] {
-        let status = admit(&shell, enrollee(name), "view").await.unwrap_err();
+        let status = admit(&api, enrollee(name), "view").await.unwrap_err();
         assert!(status.message.contains("already"), "{}", status.message);
     }
     let bindings = world.socket("GET", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings").send().await.text;
@@ -55,10 +61,10 @@ async fn a_name_that_somebody_else_was_given_meanwhile_is_given_to_nobody() {
 #[tokio::test]
 async fn the_audit_log_says_who_let_whom_in_as_what() {
     let world = World::new().await;
-    let (shell, dir) = (shell(&world), tempfile::tempdir().unwrap());
-    shell.audit.set(Audit::start(dir.path(), world.metrics.clone()).unwrap()).ok();
-    admit(&shell, enrollee("bob"), "view").await.unwrap();
-    admit(&shell, enrollee("bob"), "view").await.unwrap_err();
+    let (api, dir) = (api_state(&world), tempfile::tempdir().unwrap());
+    api.audit.set(Audit::start(dir.path(), world.metrics.clone()).unwrap()).ok();
+    admit(&api, enrollee("bob"), "view").await.unwrap();
+    admit(&api, enrollee("bob"), "view").await.unwrap_err();
     let mut lines = Vec::new();
     for _ in 0..200 {
         let text = std::fs::read_to_string(dir.path().join(AUDIT_FILE)).unwrap_or_default();

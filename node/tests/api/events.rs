@@ -73,8 +73,8 @@ async fn events_are_bounded_in_number_and_in_age() {
     assert!(!left.contains(&"some.4".to_owned()) && left.contains(&"some.5".to_owned()), "the oldest make room");
     let stored = world.fake.list(Kind::new("Event"), None).await.unwrap();
     let newest_ms = stored.iter().map(|event| event.changed_ms()).max().unwrap();
-    sweep(&world.shell, newest_ms + 1000).await;
+    sweep(&world.api, newest_ms + 1000).await;
     assert_eq!(names(&world).await.len(), RING);
-    sweep(&world.shell, newest_ms + u64::try_from(KEPT_FOR.as_millis()).unwrap()).await;
+    sweep(&world.api, newest_ms + u64::try_from(KEPT_FOR.as_millis()).unwrap()).await;
     assert_eq!(names(&world).await, [""; 0]);
 }

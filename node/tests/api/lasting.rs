@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_pki::client::issue;
 use skein_pki::token::Claims;
 

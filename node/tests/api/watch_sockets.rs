@@ -99,7 +99,7 @@ async fn a_browser_has_its_tokens_rights_and_limits() {
     assert_eq!(refusal(&format!("{right}, other")).await, Some(400));
     assert_eq!(dial(&world, "", &[(PROTOCOL, &right)]).await.err(), Some(403));
     let ann = User::new("ann", []);
-    let _others: Vec<_> = (1..WATCHES_OF_USER_LIMIT).map(|_| world.shell.watches.take(&ann).unwrap()).collect();
+    let _others: Vec<_> = (1..WATCHES_OF_USER_LIMIT).map(|_| world.api.watches.take(&ann).unwrap()).collect();
     let _last = dial(&world, "", &[ORIGIN, (PROTOCOL, &right)]).await.unwrap();
     assert_eq!(refusal(&right).await, Some(429));
 }

@@ -25,7 +25,7 @@ async fn only_an_exempt_writer_passes_pod_security() {
     let pod =
         json!({"metadata": {"name": "a"}, "spec": {"hostPID": true, "containers": [{"name": "a", "image": "a"}]}});
     let pods = Address::of(&PODS, "shop");
-    let writer = Writer::system(&world.shell, SYSTEM_USER);
+    let writer = Writer::system(&world.api, SYSTEM_USER);
     assert_eq!(writer.create(&pods, &pod).await.unwrap_err().code, 403);
     writer.exempt().create(&pods, &pod).await.unwrap();
 }
@@ -33,9 +33,8 @@ async fn only_an_exempt_writer_passes_pod_security() {
 #[tokio::test]
 async fn the_daemon_is_validated_and_audited() {
     let world = World::new().await;
-    let refusal = Writer::daemon(&world.shell, "skein-test")
-        .create(&Address::of(&CONFIG_MAPS, "default"), &named("No Name"))
-        .await;
+    let refusal =
+        Writer::daemon(&world.api, "skein-test").create(&Address::of(&CONFIG_MAPS, "default"), &named("No Name")).await;
     assert_eq!(refusal.unwrap_err().details.unwrap().causes[0].field, "metadata.name");
     let lines = world.audited(|line| line["userAgent"] == "skein-test").await;
     assert_eq!(lines[0]["responseStatus"]["code"], 422);
@@ -46,7 +45,7 @@ async fn author_and_notes_reach_another_task() {
     let world = World::new().await;
     let author = Author { user: "ann".into(), agent: "skein".into(), session: Some("one".into()) };
     let note = Edit::set(skein_images::Earlier::NOTE, Scalar::str("hidden"));
-    let writer = Writer::daemon(&world.shell, "skein-test").on_behalf_of(author).with_notes(vec![note.clone()]);
+    let writer = Writer::daemon(&world.api, "skein-test").on_behalf_of(author).with_notes(vec![note.clone()]);
     let write = async move { writer.create(&Address::of(&CONFIG_MAPS, "default"), &named("a")).await };
     tokio::spawn(write).await.unwrap().unwrap();
     let written = world.fake.writes().pop().unwrap();
@@ -61,7 +60,7 @@ async fn a_replacement_needs_no_quota() {
     let quota = world.fake.put("ResourceQuota", "default", "full", &json!({"spec": {"hard": one}}));
     world.fake.report(&quota, &json!({"hard": one, "used": one}));
     let maps = Address::of(&CONFIG_MAPS, "default");
-    let writer = Writer::daemon(&world.shell, "skein-test");
+    let writer = Writer::daemon(&world.api, "skein-test");
     assert_eq!(writer.clone().dry_run().create(&maps, &named("a")).await.unwrap_err().code, 403);
     writer.dry_run_as_replacement().create(&maps, &named("a")).await.unwrap();
     assert!(world.fake.writes().is_empty());

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use serde_json::Value;
 use skein_api::backend::{ApiRef, PeerStream};
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_backup::objects::{Object, name_owners};
 use skein_backup::transfer::{self, Archive, Pause, Snapshot, Source};

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use skein_api::backend::ApiRef;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::writer::Address;
 use skein_backup::{Error, Health, Schedule};
 use skein_core::node::Node;

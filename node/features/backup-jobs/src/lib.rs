@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_api::answer::{Answer, set_content_type};
 use skein_api::body::Body;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_api::table::{Access, Route};
 use skein_api::writer::Warnings;

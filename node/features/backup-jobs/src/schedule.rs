@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use serde_json::{Value, json};
 use skein_api::backend::ApiRef;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_backup::{Cluster as _, Error, Refusal, Report, Repository, Restore, Result, Schedule};
 use skein_kube::resource::SECRETS;
 use skein_kube::time::rfc3339;

@@ -1,7 +1,7 @@
 //! The writes of a restore: they are one operation of its user, and some set hidden fields, which no request of the API can.
 
 use serde_json::{Value, json};
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::writer::{Address, Warnings, Writer};
 use skein_backup::objects::Object;
 use skein_backup::{Error, Refusal, Result};

@@ -16,7 +16,7 @@ use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_docker_view::{API_VERSION, Answer, Filters, Request, RequestError, View, events};
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, watch};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use serde::Serialize;
 use skein_api::backend::{LogError, LogRequest};
-use skein_api::shell::{Call, Shell};
+use skein_api::state::{ApiState, Call};
 use skein_api::{access, remote_logs};
 use skein_kube::query::Query;
 use skein_kube::resource::{PODS, Subresource};
@@ -52,7 +52,7 @@ enum ReadError {
 }
 
 /// `?namespace=NAME` gives the last crash of each workload, and with `&workload=KIND/NAME` all exits of one.
-pub(crate) async fn list(graphs: &Graphs, api: &Shell, call: &Call) -> Result<Exits, Status> {
+pub(crate) async fn list(graphs: &Graphs, api: &ApiState, call: &Call) -> Result<Exits, Status> {
     let query = Query::parse(call.uri.query())?;
     let namespace = permitted_namespace(api, call, &query).await?;
     let only = query.get("workload").map(parse_workload).transpose()?;
@@ -74,7 +74,7 @@ pub(crate) async fn list(graphs: &Graphs, api: &Shell, call: &Call) -> Result<Ex
 }
 
 /// `?namespace=NAME&exit=UID/CONTAINER/ATTEMPT`. Only a mark says that the container was in that namespace.
-pub(crate) async fn log(graphs: &Graphs, api: &Shell, call: &Call) -> Result<Log, Status> {
+pub(crate) async fn log(graphs: &Graphs, api: &ApiState, call: &Call) -> Result<Log, Status> {
     let query = Query::parse(call.uri.query())?;
     let namespace = permitted_namespace(api, call, &query).await?;
     let id = query.get("exit").ok_or_else(|| Status::bad_request("name a container: ?exit=UID/CONTAINER/ATTEMPT"))?;
@@ -99,13 +99,13 @@ pub(crate) async fn log(graphs: &Graphs, api: &Shell, call: &Call) -> Result<Log
     Ok(Log { warnings, ..Log::default() })
 }
 
-async fn permitted_namespace(api: &Shell, call: &Call, query: &Query) -> Result<Namespace, Status> {
+async fn permitted_namespace(api: &ApiState, call: &Call, query: &Query) -> Result<Namespace, Status> {
     let name = query.get("namespace").unwrap_or("default");
     access::permit(api, &call.caller.user, &access::on_object(&PODS, "get", name, "", Some(Subresource::Log))).await?;
     find_namespace(api, name).await
 }
 
-async fn read(api: &Shell, machine: &Machine, exit: &Exit) -> Result<String, ReadError> {
+async fn read(api: &ApiState, machine: &Machine, exit: &Exit) -> Result<String, ReadError> {
     let request = LogRequest {
         uid: exit.uid.clone(),
         container: exit.container.clone(),

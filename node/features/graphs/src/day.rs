@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skein_api::backend::PeerStream;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_gossip::NodeId;
 use skein_handle::peer_calls::{self, CallError};

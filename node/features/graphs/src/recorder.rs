@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use skein_api::backend::Stopped;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_handle::Handle;
 use skein_runtime::since_boot;
 use skein_runtime::usage::{Counters, of_machine};

@@ -6,7 +6,7 @@ use serde::Serialize;
 use skein_api::access::{self, visible::Rights};
 use skein_api::backend::ApiRef;
 use skein_api::logs::id_of_node;
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 use skein_handle::members::name_of;
@@ -72,7 +72,7 @@ struct Found {
 }
 
 /// Answers those who may get the object, or for a project list its pods.
-pub(crate) async fn serve(graphs: &Graphs, api: &Shell, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn serve(graphs: &Graphs, api: &ApiState, call: &Call) -> Result<Answer, Status> {
     let query = Query::parse(call.uri.query())?;
     let named = |name| Range::named(name).ok_or_else(|| Status::bad_request("range: must be hours, day or week"));
     let range = query.get("range").map(named).transpose()?;
@@ -88,7 +88,7 @@ pub(crate) async fn serve(graphs: &Graphs, api: &Shell, call: &Call) -> Result<A
     Ok(combine(&found, window, reports))
 }
 
-async fn find(graphs: &Graphs, api: &Shell, call: &Call, query: &Query) -> Result<Found, Status> {
+async fn find(graphs: &Graphs, api: &ApiState, call: &Call, query: &Query) -> Result<Found, Status> {
     let namespace = query.get("namespace").unwrap_or("default");
     let get = async |resource: &'static Resource, namespace: &str, name: &str| {
         access::permit(api, &call.caller.user, &access::on_object(resource, "get", namespace, name, None)).await?;
@@ -138,7 +138,7 @@ pub(crate) fn parse_workload(text: &str) -> Result<(&'static Resource, &str), St
     })
 }
 
-pub(crate) async fn find_namespace(api: &Shell, name: &str) -> Result<Namespace, Status> {
+pub(crate) async fn find_namespace(api: &ApiState, name: &str) -> Result<Namespace, Status> {
     let found = api.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.into() }).await?;
     let incarnation = found.and_then(|it| it.key.as_ref().map(ObjectKey::incarnation));
     Ok(Namespace {
@@ -171,7 +171,7 @@ async fn of_one_node(graphs: &Graphs, found: Found) -> Result<Answer, Status> {
 }
 
 /// The right to see a machine shows nothing of its pods. Nor does a right in a namespace show an earlier one of its name.
-async fn hide_foreign_marks(api: &Shell, call: &Call, reports: &mut Reports) -> Result<(), Status> {
+async fn hide_foreign_marks(api: &ApiState, call: &Call, reports: &mut Reports) -> Result<(), Status> {
     let namespaces = api.backend.list(NAMESPACES.kind(), None).await?;
     let present: BTreeSet<_> =
         namespaces.iter().flat_map(|it| &it.key).map(|key| (key.name(), key.incarnation())).collect();

@@ -356,7 +356,7 @@ fn set_aside(damaged_states: Vec<PathBuf>, host: Option<&Host>) -> Vec<SetAside>
 
 /// How many blocks of each volume were repaired on this disk, for those with a recent repair.
 fn repairs(host: &Host) -> BTreeMap<String, u64> {
-    let now_s = skein_api::shell::now_ms() / 1000;
+    let now_s = skein_api::state::now_ms() / 1000;
     let recent = host
         .healths()
         .into_iter()

@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_api::backend::{AdminError, PeerStream, Stopped};
-use skein_api::shell::Call;
+use skein_api::state::Call;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::Node;
 use skein_gossip::{NodeId, Now};

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use skein_api::access::authenticate::{ROOT, master};
 use skein_api::backend::{AdminError, ApiRef, Stopped};
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::writer::{Address, Writer};
 use skein_core::node::Node;
 use skein_handle::Handle;
@@ -112,11 +112,11 @@ pub(crate) fn failing(node: &Node) -> Vec<FailingTarget> {
 }
 
 /// Sets keys of the Secret or the ConfigMap, and removes those that are `null`.
-async fn store(api: &Arc<Shell>, resource: &Resource, data: Value) -> Result<(), Error> {
+async fn store(api: &Arc<ApiState>, resource: &Resource, data: Value) -> Result<(), Error> {
     Ok(Writer::daemon(api, NAME).set_data(&Address::of(resource, NAMESPACE), NAME, data).await?)
 }
 
-async fn store_records(api: &Arc<Shell>, edits: &Edits) -> Result<(), Error> {
+async fn store_records(api: &Arc<ApiState>, edits: &Edits) -> Result<(), Error> {
     if edits.is_empty() {
         return Ok(());
     }

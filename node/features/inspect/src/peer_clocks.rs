@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use skein_api::backend::{PeerStream, Stopped};
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::{Input, Node};
 use skein_gossip::{Instant, NodeId, Now};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use skein_api::backend::{AdminError, Rendered, Stopped};
-use skein_api::shell::Shell;
+use skein_api::state::ApiState;
 use skein_kube::resource::{ENDPOINT_SLICES, ENDPOINTS, NAMESPACES, NETWORK_POLICIES, NODES, PODS, Resource, SERVICES};
 use skein_kube::status::Status;
 use skein_model::objects::needs::is_sidecar;
@@ -32,7 +32,7 @@ const NETWORK_CONDITION: &str = "NetworkUnavailable";
 ///
 /// # Errors
 /// When there is no such pod, or the port is none.
-pub(crate) async fn way(api: &Shell, namespace: &str, from: &str, to: &str) -> Result<Vec<String>, Status> {
+pub(crate) async fn way(api: &ApiState, namespace: &str, from: &str, to: &str) -> Result<Vec<String>, Status> {
     let seen = Snapshot::look(api).await?;
     let from = from.strip_prefix("pod/").unwrap_or(from);
     Ok(seen.way(&(namespace.into(), from.into()), to).map_err(AdminError)?)
@@ -48,7 +48,7 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    async fn look(api: &Shell) -> Result<Self, Stopped> {
+    async fn look(api: &ApiState) -> Result<Self, Stopped> {
         let mut seen = Snapshot::default();
         for resource in [&PODS, &SERVICES, &ENDPOINTS, &ENDPOINT_SLICES, &NAMESPACES, &NETWORK_POLICIES, &NODES] {
             for shown in api.backend.list(resource.kind(), None).await? {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skein_api::access;
 use skein_api::answer::{Answer, json_answer};
 use skein_api::http::StatusCode;
-use skein_api::shell::{Call, Shell};
+use skein_api::state::{ApiState, Call};
 use skein_api::table::{Access, Route, json_reply};
 use skein_handle::Handle;
 use skein_kube::query::Query;
@@ -62,7 +62,7 @@ fn explained(query: &Query) -> Option<&str> {
 }
 
 /// Whether the caller may read the object that it asks about. A question about a connection concerns other objects too.
-async fn may_get_explained(api: &Shell, call: &Call) -> Result<bool, Status> {
+async fn may_get_explained(api: &ApiState, call: &Call) -> Result<bool, Status> {
     let query = Query::parse(call.uri.query())?;
     let Some(object) = explained(&query).filter(|_| query.get("to").is_none()) else { return Ok(false) };
     let (kind, name) = object.split_once('/').unwrap_or(("pod", object));
@@ -72,7 +72,7 @@ async fn may_get_explained(api: &Shell, call: &Call) -> Result<bool, Status> {
     Ok(known.policy.allows(&call.caller.user, &access::on_object(resource, "get", namespace, name, None)).is_some())
 }
 
-async fn why(source: &Source, api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+async fn why(source: &Source, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
     if !may_get_explained(api, call).await? {
         access::permit(api, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
     }

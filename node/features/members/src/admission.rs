@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use skein_api::backend::Stopped;
 use skein_api::metrics::Metrics;
-use skein_api::shell::Shell as ApiShell;
+use skein_api::state::ApiState;
 use skein_core::node::KnownToken;
 use skein_crdt_state::{ClusterId, Edit, Envelope, Operation, Scalar};
 use skein_gossip::NodeId;
@@ -198,7 +198,7 @@ pub struct AdmissionService {
     pub(crate) log_throttle: Arc<Mutex<LogThrottle<(IpAddr, &'static str)>>>,
     pub(crate) clock: Clock,
     pub(crate) host: Arc<Host>,
-    pub(crate) api: Weak<ApiShell>,
+    pub(crate) api: Weak<ApiState>,
 }
 
 impl AdmissionService {

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use skein_api::access::authenticate::ROOT;
 use skein_api::audit::Entry;
-use skein_api::shell::Shell;
+use skein_api::state::ApiState;
 use skein_api::writer::Writer;
 use skein_gossip::NodeId;
 use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS};
@@ -20,7 +20,7 @@ use super::users::{UserRequest, bind, check_new_user, issue, unbind};
 ///
 /// # Errors
 /// When not, or the daemon stops.
-pub async fn check(api: &Shell, user: &str) -> Result<(), Status> {
+pub async fn check(api: &ApiState, user: &str) -> Result<(), Status> {
     check_new_user(user)?;
     check_that_nobody_has(api, user, None).await
 }
@@ -32,7 +32,7 @@ pub fn is_personal(grant: &str) -> bool {
 }
 
 /// Checks that no binding names this user, except for the given cluster binding.
-async fn check_that_nobody_has(api: &Shell, user: &str, own: Option<&str>) -> Result<(), Status> {
+async fn check_that_nobody_has(api: &ApiState, user: &str, own: Option<&str>) -> Result<(), Status> {
     for (resource, own) in [(&CLUSTER_ROLE_BINDINGS, own), (&ROLE_BINDINGS, None)] {
         for binding in api.backend.list(resource.kind(), None).await? {
             let subjects = binding.value["subjects"].as_array().into_iter().flatten();
@@ -67,7 +67,7 @@ pub struct Enrollee<'a> {
 ///
 /// # Errors
 /// When there is no such role, the binding could not be written, or somebody else has the name.
-pub async fn admit(api: &Arc<Shell>, enrollee: Enrollee<'_>, role: &str) -> Result<String, Status> {
+pub async fn admit(api: &Arc<ApiState>, enrollee: Enrollee<'_>, role: &str) -> Result<String, Status> {
     let invited = Invited::of_grant(role);
     let (user, role) = invited.as_ref().map_or((enrollee.user, role), |invited| (&invited.name, "-"));
     let (began, entry) = (Instant::now(), Entry::of_client(enrollee.node, enrollee.token, user, role));
@@ -81,14 +81,14 @@ pub async fn admit(api: &Arc<Shell>, enrollee: Enrollee<'_>, role: &str) -> Resu
     made
 }
 
-async fn welcome(api: &Arc<Shell>, invited: Invited) -> Result<String, Status> {
+async fn welcome(api: &Arc<ApiState>, invited: Invited) -> Result<String, Status> {
     if api.known.now(&*api.backend).await?.revoked.covers(&invited.name, invited.made_s) {
         return Err(Status::new(403, "Forbidden", format!("the access of {} was ended since", invited.name)));
     }
     issue(api, &UserRequest::of(invited)).await
 }
 
-async fn give(api: &Arc<Shell>, user: &str, role: &str) -> Result<String, Status> {
+async fn give(api: &Arc<ApiState>, user: &str, role: &str) -> Result<String, Status> {
     let request = UserRequest::with_role(user, role);
     let writer = Writer::system(api, ROOT).exempt();
     if !bind(api, &writer, &request).await? {

@@ -23,7 +23,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use skein_api::backend::{AdminError, PeerStream};
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::stream_kind::{Requested, StreamKind};
 use skein_core::node::{self, Input, MAX_REMOVALS_BYTES, Node, push_frame};
 use skein_crdt_state::keyring::{EpochId, Keyring, MAX_EPOCHS};

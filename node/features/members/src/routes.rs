@@ -9,7 +9,7 @@ use serde_json::json;
 use skein_api::answer::{Answer, json_answer, text_answer};
 use skein_api::backend::AdminError;
 use skein_api::http::StatusCode;
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::table::{Access, Route};
 use skein_handle::actions::Recorder;
 use skein_kube::query::Query;
@@ -115,12 +115,12 @@ async fn list_tokens(node: &Node) -> Result<Answer, Status> {
     Ok(json_answer(StatusCode::OK, &json!({"tokens": node.tokens().await?})))
 }
 
-async fn create_token(node: &Node, api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+async fn create_token(node: &Node, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
     let options = token_options(api, call, MAX_USES, MAX_TTL_SECONDS).await?;
     Ok(json_answer(StatusCode::CREATED, &json!({"token": node.create_token(options).await?})))
 }
 
-async fn invite(node: &Node, api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+async fn invite(node: &Node, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
     let options = token_options(api, call, MAX_INVITED, MAX_INVITATION_SECONDS).await?;
     let role = options.role;
     let code = node.invite(options).await?;
@@ -133,7 +133,7 @@ async fn leave(node: &Node) -> Result<Answer, Status> {
     Ok(json_answer(StatusCode::OK, &left_running.map_or_else(|| json!({}), |warning| json!({"warning": warning}))))
 }
 
-async fn kubeconfig(api: &Shell) -> Result<Answer, Status> {
+async fn kubeconfig(api: &ApiState) -> Result<Answer, Status> {
     let authorities = api.identity.authorities(now_ms());
     Ok(text_answer(
         StatusCode::OK,
@@ -142,7 +142,12 @@ async fn kubeconfig(api: &Shell) -> Result<Answer, Status> {
 }
 
 /// Parses the options of a token or invitation and checks them against these limits.
-async fn token_options(api: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: u64) -> Result<TokenOptions, Status> {
+async fn token_options(
+    api: &Arc<ApiState>,
+    call: &Call,
+    max_uses: u32,
+    max_seconds: u64,
+) -> Result<TokenOptions, Status> {
     let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
     let request: TokenRequest = serde_json::from_slice(body).map_err(|error| {
         let form = r#"{"uses": N, "ttl_seconds": N, "role": "member", "observer" or "client"}"#;

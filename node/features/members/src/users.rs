@@ -8,7 +8,7 @@ use skein_api::access::authenticate::{ADMIN, ROOT};
 use skein_api::answer::{Answer, json_answer, text_answer};
 use skein_api::backend::ApiRef;
 use skein_api::http::StatusCode;
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::writer::{Address, SYSTEM_USER, Writer};
 use skein_api::{access, write};
 use skein_crdt_state::keyring::EpochId;
@@ -84,7 +84,7 @@ struct RevokeRequest {
 ///
 /// # Errors
 /// When a name cannot be, there is no such role, or the binding could not be written.
-pub(crate) async fn create(api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn create(api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
     let request: UserRequest = serde_json::from_slice(&call.body)
         .map_err(|error| Status::bad_request(format!("a user needs {{\"user\": NAME}}: {error}")))?;
     check_new_user(&request.user)?;
@@ -108,7 +108,7 @@ pub(crate) async fn create(api: &Arc<Shell>, call: &Call) -> Result<Answer, Stat
 ///
 /// # Errors
 /// When that could not be written.
-pub(crate) async fn revoke(api: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn revoke(api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
     let request: RevokeRequest = serde_json::from_slice(&call.body)
         .map_err(|error| Status::bad_request(format!("a revocation needs {{\"user\": NAME}}: {error}")))?;
     check_name("user", &request.user)?;
@@ -119,14 +119,14 @@ pub(crate) async fn revoke(api: &Arc<Shell>, call: &Call) -> Result<Answer, Stat
 }
 
 /// Revokes a user or a phone, and returns when.
-pub async fn note_revocation(api: &Arc<Shell>, writer: &Writer, name: &str) -> Result<u64, Status> {
+pub async fn note_revocation(api: &Arc<ApiState>, writer: &Writer, name: &str) -> Result<u64, Status> {
     let known = api.known.now(&*api.backend).await?;
     let at_ms = records(api).await?.revocation_time_ms(name, now_ms());
     note(writer, REVOKED_NAME, known.revoked.patch(name, at_ms)).await.map(|()| at_ms)
 }
 
 /// Answers with all users if the caller may get this path, and otherwise with the caller alone.
-pub(crate) async fn list(api: &Shell, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn list(api: &ApiState, call: &Call) -> Result<Answer, Status> {
     let (backend, user) = (&*api.backend, &call.caller.user);
     let (known, records) = (api.known.now(backend).await?, records(api).await?);
     let mut bindings = backend.list(CLUSTER_ROLE_BINDINGS.kind(), None).await?;
@@ -154,13 +154,13 @@ pub(crate) async fn list(api: &Shell, call: &Call) -> Result<Answer, Status> {
     Ok(json_answer(StatusCode::OK, &list))
 }
 
-pub async fn records(api: &Shell) -> Result<Records, Status> {
+pub async fn records(api: &ApiState) -> Result<Records, Status> {
     let map = ApiRef { kind: CONFIG_MAPS.kind(), namespace: SYSTEM_NAMESPACE.into(), name: RECORDS_NAME.into() };
     Ok(api.backend.get(map).await?.map_or_else(Records::default, |map| Records::of(&map.value)))
 }
 
 /// Notes a credential with these claims. The daemon writes it, so that no undo of the caller's takes it from the list.
-pub async fn record(api: &Arc<Shell>, id: &str, kind: Kind, claims: &Claims) -> Result<(), Status> {
+pub async fn record(api: &Arc<ApiState>, id: &str, kind: Kind, claims: &Claims) -> Result<(), Status> {
     let record = Record {
         user: claims.sub.clone(),
         groups: if kind.is_phone() { Vec::new() } else { claims.groups.clone() },
@@ -176,7 +176,7 @@ pub async fn record(api: &Arc<Shell>, id: &str, kind: Kind, claims: &Claims) -> 
 }
 
 /// Writes skein's own records.
-pub fn own_writer(api: &Arc<Shell>) -> Writer {
+pub fn own_writer(api: &Arc<ApiState>) -> Writer {
     Writer::system(api, SYSTEM_USER).exempt()
 }
 
@@ -194,7 +194,7 @@ async fn note(writer: &Writer, name: &str, data: Map<String, Value>) -> Result<(
     }
 }
 
-pub(crate) async fn issue(api: &Arc<Shell>, request: &UserRequest) -> Result<String, Status> {
+pub(crate) async fn issue(api: &Arc<ApiState>, request: &UserRequest) -> Result<String, Status> {
     let now_s = api.known.now(&*api.backend).await?.revoked.issue_time_s(&request.user, now_ms() / 1000);
     let claims = Claims::of_user(&request.user, request.groups.clone(), now_s, request.ttl_seconds);
     let kind = if request.certificate { Kind::Certificate } else { Kind::Token };
@@ -217,7 +217,7 @@ pub(crate) async fn issue(api: &Arc<Shell>, request: &UserRequest) -> Result<Str
 }
 
 /// Binds a role to a user, in a namespace or cluster-wide. `false` if the binding already exists.
-pub(crate) async fn bind(api: &Arc<Shell>, writer: &Writer, request: &UserRequest) -> Result<bool, Status> {
+pub(crate) async fn bind(api: &Arc<ApiState>, writer: &Writer, request: &UserRequest) -> Result<bool, Status> {
     let (role, namespace) = (request.role.as_str(), request.namespace.as_str());
     let known = api.known.now(&*api.backend).await?;
     let has = |kind: &&str| known.policy.referred(&json!({"kind": kind, "name": role}), namespace).is_some();
@@ -246,7 +246,7 @@ pub(crate) async fn unbind(writer: &Writer, request: &UserRequest) -> Result<(),
 }
 
 /// Whether the existing binding of that name matches the wanted one.
-async fn is_bound(api: &Shell, wanted: &Value, namespace: &str, taken: Status) -> Result<(), Status> {
+async fn is_bound(api: &ApiState, wanted: &Value, namespace: &str, taken: Status) -> Result<(), Status> {
     let resource = if namespace.is_empty() { &CLUSTER_ROLE_BINDINGS } else { &ROLE_BINDINGS };
     let name = wanted["metadata"]["name"].as_str().unwrap_or_default().into();
     let object = ApiRef { kind: resource.kind(), namespace: namespace.into(), name };

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skein_api::answer::{Answer, bytes_answer};
 use skein_api::http::{HeaderValue, StatusCode};
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::table::{Access, CallHandler, Route, json_reply};
 use skein_api::writer::{Address, Writer};
 use skein_compose::Cluster;
@@ -73,7 +73,7 @@ async fn print(call: &Call) -> Result<Value, Status> {
     Ok(json!({"texts": aside(move || Vec::from_iter(objects.iter().map(yaml::print))).await?}))
 }
 
-async fn compose(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+async fn compose(api: &Arc<ApiState>, call: &Call) -> Result<Value, Status> {
     let pasted: Arc<Pasted> = Arc::new(body(&call.body)?);
     let named = pasted.clone();
     let name = aside(move || named.name()).await?.map_err(invalid)?;
@@ -82,14 +82,14 @@ async fn compose(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
     aside(move || pasted.plan(&cluster, user, now_ms() / 1000, random)).await?.map_err(invalid)
 }
 
-async fn project_plan(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+async fn project_plan(api: &Arc<ApiState>, call: &Call) -> Result<Value, Status> {
     let request: actions::Request = body(&call.body)?;
     let cluster = read_all(api, call, project::cluster_of(&request.namespace).map_err(invalid)?).await?;
     Ok(json!(aside(move || request.plan(&cluster, &rfc3339(now_ms()))).await?.map_err(invalid)?))
 }
 
 /// Reads what a plan needs.
-async fn read_all(api: &Arc<Shell>, call: &Call, mut cluster: Cluster) -> Result<Cluster, Status> {
+async fn read_all(api: &Arc<ApiState>, call: &Call, mut cluster: Cluster) -> Result<Cluster, Status> {
     let mut lists = Vec::from_iter(cluster.lists().into_iter().map(|(kind, path)| (kind, path, 404)));
     lists.extend(Cluster::AROUND.map(|(kind, path)| (kind, path.to_owned(), 403)));
     // The namespace may not exist yet, and who may not read what is around it gets fewer checks.
@@ -103,7 +103,7 @@ async fn read_all(api: &Arc<Shell>, call: &Call, mut cluster: Cluster) -> Result
 }
 
 /// What the caller may not list is left out, unless that is the services themselves.
-async fn project(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+async fn project(api: &Arc<ApiState>, call: &Call) -> Result<Value, Status> {
     let request: project::Request = body(&call.body)?;
     let mut cluster = Cluster::new(&request.namespace);
     for (kind, path) in request.lists().map_err(invalid)? {

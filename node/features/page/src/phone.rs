@@ -10,7 +10,7 @@ use skein_api::access::credential::Credential;
 use skein_api::answer::{Answer, json_answer, too_many};
 use skein_api::body::Body;
 use skein_api::http::StatusCode;
-use skein_api::shell::{Call, Origin, Shell, now_ms};
+use skein_api::state::{ApiState, Call, Origin, now_ms};
 use skein_api::writer::{Address, SYSTEM_USER, Verb, Writer};
 use skein_kube::resource::CONFIG_MAPS;
 use skein_kube::status::Status;
@@ -43,7 +43,7 @@ struct SignOutRequest {
 }
 
 /// Makes a code for the caller, in place of the caller's last.
-pub(crate) async fn offer(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+pub(crate) async fn offer(api: &Arc<ApiState>, call: &Call) -> Result<Value, Status> {
     let user = &call.caller.user;
     // Such a token would outlast the account, or the right to impersonate.
     if call.caller.by.is_some() || user.name.starts_with("system:") {
@@ -75,7 +75,7 @@ pub(crate) async fn offer(api: &Arc<Shell>, call: &Call) -> Result<Value, Status
 }
 
 /// Revokes one of the caller's phones, or anybody's if the caller may post to this path.
-pub(crate) async fn sign_out(api: &Arc<Shell>, call: &Call) -> Result<Value, Status> {
+pub(crate) async fn sign_out(api: &Arc<ApiState>, call: &Call) -> Result<Value, Status> {
     let SignOutRequest { phone } = body(&call.body)?;
     let id = phone.as_deref().map_or(call.credential.phone(), |name| name.strip_prefix(PHONE_PREFIX));
     let (known, records) = (api.known.now(&*api.backend).await?, users::records(api).await?);
@@ -93,7 +93,7 @@ pub(crate) async fn sign_out(api: &Arc<Shell>, call: &Call) -> Result<Value, Sta
 }
 
 /// Trades a code for a token.
-pub(crate) async fn sign_in(api: &Arc<Shell>, origin: Origin, sent: Body) -> Result<Answer, Status> {
+pub(crate) async fn sign_in(api: &Arc<ApiState>, origin: Origin, sent: Body) -> Result<Answer, Status> {
     let refusal = || {
         if let Origin::Network(from) = origin {
             api.metrics.api_unauthorized.increment();
@@ -120,13 +120,16 @@ pub(crate) async fn sign_in(api: &Arc<Shell>, origin: Origin, sent: Body) -> Res
 }
 
 /// `end_s`, or the end of a credential if that comes first, by its expiry or by a rotation.
-fn within(api: &Shell, credential: &Credential, end_s: u64) -> u64 {
+fn within(api: &ApiState, credential: &Credential, end_s: u64) -> u64 {
     let lapse_ms = credential.epoch().and_then(|epoch| api.identity.lapse_ms(epoch));
     [lapse_ms, credential.end_ms()].into_iter().flatten().fold(end_s, |end_s, other_ms| end_s.min(other_ms / 1000))
 }
 
 /// Changes the offers by a conditional write. If `change` fails, nothing is written.
-async fn edit<T>(api: &Arc<Shell>, change: impl Fn(&mut Map<String, Value>) -> Result<T, Status>) -> Result<T, Status> {
+async fn edit<T>(
+    api: &Arc<ApiState>,
+    change: impl Fn(&mut Map<String, Value>) -> Result<T, Status>,
+) -> Result<T, Status> {
     let writer = Writer::system(api, SYSTEM_USER);
     let (namespace, name) = PHONE_OFFERS;
     let list = Address::of(&CONFIG_MAPS, namespace);

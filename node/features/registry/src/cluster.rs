@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Map, Value, json};
-use skein_api::shell::Shell;
+use skein_api::state::ApiState;
 use skein_api::stream_kind::StreamKind;
 use skein_api::writer::{Address, Writer};
 use skein_core::node::{Input, Node};
@@ -47,7 +47,7 @@ const SETTINGS: &str = "skein-registries";
 struct Member {
     core: CoreHandle,
     /// Weak, since the API holds the runtime, and that the images.
-    api: Weak<Shell>,
+    api: Weak<ApiState>,
 }
 
 /// Opens this node's images, and has its pods get theirs through them.

@@ -16,7 +16,7 @@ use skein_api::access::{self, Caller, authenticate};
 use skein_api::answer::{Answer, json_answer};
 use skein_api::body::Body;
 use skein_api::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use skein_api::shell::{Shell, now_ms};
+use skein_api::state::{ApiState, now_ms};
 use skein_api::table::{Handler, Login, Route, Upload};
 use skein_images::{Images, Right, Rights};
 use skein_kube::authorize::{User, account_of};
@@ -57,13 +57,13 @@ fn read_password(headers: &mut HeaderMap) {
 }
 
 /// One right covers all shared images, since layers are shared between repositories: `get` or `put` on the URL `/v2/`.
-async fn permit(api: &Shell, user: &User, writes: bool) -> Result<(), Status> {
+async fn permit(api: &ApiState, user: &User, writes: bool) -> Result<(), Status> {
     let method = if writes { Method::PUT } else { Method::GET };
     access::permit(api, user, &access::path_action(&method, "/v2/")).await
 }
 
 /// A namespace's images are for those who decide what its pods run.
-async fn rights(api: &Shell, user: &User) -> Result<Rights, Status> {
+async fn rights(api: &ApiState, user: &User) -> Result<Rights, Status> {
     let (known, user) = (api.known.now(&*api.backend).await?, user.clone());
     Ok(Rights::of(move |right| {
         let may =
@@ -80,7 +80,7 @@ async fn rights(api: &Shell, user: &User) -> Result<Rights, Status> {
 }
 
 /// The user of a token, and what that may do with images.
-pub(crate) async fn admits(api: &Shell, token: &str) -> Option<(String, Rights)> {
+pub(crate) async fn admits(api: &ApiState, token: &str) -> Option<(String, Rights)> {
     match authenticate::verify(api, token, &[API_AUDIENCE, AUDIENCE]).await {
         Ok(Ok(verified)) => {
             // A daemon that stops admits nobody.
@@ -91,7 +91,7 @@ pub(crate) async fn admits(api: &Shell, token: &str) -> Option<(String, Rights)>
     }
 }
 
-fn login(api: &Shell, caller: &Caller, credential: &Credential) -> Result<Answer, Status> {
+fn login(api: &ApiState, caller: &Caller, credential: &Credential) -> Result<Answer, Status> {
     let (user, now_s) = (&caller.user, now_ms() / 1000);
     if caller.by.is_some() || account_of(&user.name).is_some() {
         return Err(Status::bad_request(
@@ -106,7 +106,7 @@ fn login(api: &Shell, caller: &Caller, credential: &Credential) -> Result<Answer
     Ok(json_answer(StatusCode::CREATED, &json!({"token": token})))
 }
 
-async fn serve(images: Option<Arc<Images>>, api: &Shell, upload: Upload) -> Result<Answer, Status> {
+async fn serve(images: Option<Arc<Images>>, api: &ApiState, upload: Upload) -> Result<Answer, Status> {
     let Upload { caller, credential, mut request } = upload;
     let user = &caller.user;
     if request.uri().path() == LOGIN_PATH && request.method() == Method::POST {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use skein_api::backend::Stopped;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::Node;
 use skein_crdt_state::{Edit, ObjectKey};

@@ -16,7 +16,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use skein_api::backend::PeerStream;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::Node;
 use skein_crdt_state::{Edit, ObjectKey};

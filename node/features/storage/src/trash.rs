@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skein_api::backend::PeerStream;
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_core::node::Node;
 use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_folders::{is_mount_point, size};

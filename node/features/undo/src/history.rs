@@ -8,7 +8,7 @@ use skein_api::access::{self, Caller};
 use skein_api::custom::catalog;
 use skein_api::dial::text;
 use skein_api::http::Method;
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::writer::{Address, Writer};
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_history::report::{Data, Item, List, Trashed};
@@ -115,7 +115,7 @@ impl View {
         is_selected && self.may_read(object)
     }
 
-    async fn operations(self, api: &Shell, query: &Query) -> Result<List<Item>, Status> {
+    async fn operations(self, api: &ApiState, query: &Query) -> Result<List<Item>, Status> {
         let (id, user, since_ms) = (query.get("id"), query.get("user"), since_ms(query)?.unwrap_or(0));
         let limit = usize::try_from(query.number("limit")?.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
         let (shows_all, shows) = (query.flag("all")? || id.is_some(), |object: &Object| self.shows(object));
@@ -148,7 +148,7 @@ impl View {
     }
 
     /// The events about work that ran on both sides of a partition, with their times.
-    async fn ran_twice(&self, api: &Shell) -> Result<Vec<(u64, String)>, Status> {
+    async fn ran_twice(&self, api: &ApiState) -> Result<Vec<(u64, String)>, Status> {
         let events = api.backend.list(EVENTS.kind(), self.namespace.as_deref().map(Into::into)).await?;
         let line = |event: &Value| {
             let [kind, namespace, name] = ["kind", "namespace", "name"].map(|it| text(&event["involvedObject"][it]));
@@ -226,7 +226,7 @@ pub(crate) fn no_operation(id: &str) -> Status {
 }
 
 /// The stored kind and the name in `KIND/NAME`.
-async fn named(api: &Shell, object: &str) -> Result<(Kind, String), Status> {
+async fn named(api: &ApiState, object: &str) -> Result<(Kind, String), Status> {
     let malformed = || Status::bad_request(format!("object: \"{object}\" is not KIND/NAME, such as deployment/web"));
     let (called, name) = object.split_once('/').ok_or_else(malformed)?;
     let called = called.to_lowercase();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skein_api::backend::PeerStream;
-use skein_api::shell::Shell;
+use skein_api::state::ApiState;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::Node;
 use skein_gossip::NodeId;
@@ -59,7 +59,7 @@ pub(crate) async fn serve(handle: &Handle, mut stream: PeerStream) {
     let _ = timeout(TIMEOUT, exchange).await;
 }
 
-async fn fetch(api: &Shell, peer: NodeId, versions: &[u64]) -> io::Result<Vec<Arc<Entry>>> {
+async fn fetch(api: &ApiState, peer: NodeId, versions: &[u64]) -> io::Result<Vec<Arc<Entry>>> {
     let mut stream = api.backend.open_peer(peer, StreamKind::Trash.header().into()).await.map_err(io::Error::other)?;
     write(&mut stream, &versions).await?;
     receive(&mut stream).await

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use skein_api::access::Caller;
 use skein_api::attribution::computer_of;
 use skein_api::backend::ApiRef;
-use skein_api::shell::{Call, Shell};
+use skein_api::state::{ApiState, Call};
 use skein_api::write::random_bytes;
 use skein_api::writer::{Address, Warnings, Writer};
 use skein_crdt_state::{Edit, ObjectKey};
@@ -60,7 +60,7 @@ async fn to_the_end<T: Send + 'static>(work: BoxFuture<'static, Result<T, Status
 
 struct Undo {
     service: Arc<UndoService>,
-    api: Arc<Shell>,
+    api: Arc<ApiState>,
     caller: Caller,
     /// Has the rights of the caller.
     writer: Writer,

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use skein_api::backend::ApiRef;
-use skein_api::shell::Call;
+use skein_api::state::Call;
 use skein_history::Name;
 use skein_history::report::List;
 use skein_kube::authorize::Action;

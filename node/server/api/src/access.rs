@@ -9,7 +9,7 @@ use skein_kube::status::Status;
 
 use super::paths::Route;
 use super::routes::ApiRequest;
-use super::shell::Shell;
+use super::state::ApiState;
 
 pub mod authenticate;
 pub mod credential;
@@ -48,16 +48,16 @@ impl Caller {
 ///
 /// # Errors
 /// 403 with kube-apiserver's message.
-pub async fn permit(shell: &Shell, user: &User, action: &Action<'_>) -> Result<(), Status> {
+pub async fn permit(api: &ApiState, user: &User, action: &Action<'_>) -> Result<(), Status> {
     // The administrator skips the RBAC cache.
     if user.is_master() {
         return Ok(());
     }
-    let known = shell.known.now(&*shell.backend).await?;
+    let known = api.known.now(&*api.backend).await?;
     match known.policy.allows(user, action) {
         Some(_) => Ok(()),
         None => {
-            shell.metrics.api_forbidden.increment();
+            api.metrics.api_forbidden.increment();
             Err(action.refusal(user))
         }
     }
@@ -67,13 +67,13 @@ pub async fn permit(shell: &Shell, user: &User, action: &Action<'_>) -> Result<(
 ///
 /// # Errors
 /// As [`permit`].
-pub async fn permit_route(shell: &Shell, asked: &ApiRequest<'_>, route: &Route) -> Result<(), Status> {
+pub async fn permit_route(api: &ApiState, asked: &ApiRequest<'_>, route: &Route) -> Result<(), Status> {
     let user = &asked.call.caller.user;
     if user.is_master() {
         return Ok(());
     }
     let action = action_of(asked, route);
-    permit(shell, user, &action).await?;
+    permit(api, user, &action).await?;
     // A WebSocket cannot be opened by a POST. A user who opens one to run a command must be allowed to run it.
     match (route, action) {
         (
@@ -81,7 +81,7 @@ pub async fn permit_route(shell: &Shell, asked: &ApiRequest<'_>, route: &Route) 
             Action::Resource { verb: "get", group, resource, subresource, namespace, name },
         ) => {
             let creates = Action::Resource { verb: "create", group, resource, subresource, namespace, name };
-            permit(shell, user, &creates).await
+            permit(api, user, &creates).await
         }
         _ => Ok(()),
     }

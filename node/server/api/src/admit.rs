@@ -27,7 +27,7 @@ use self::configured::Hook;
 use super::answer::{Answer, add_warnings, failure};
 use super::backend::{ApiRef, Rendered};
 use super::dial::text;
-use super::shell::{Call, Shell};
+use super::state::{ApiState, Call};
 use super::write::random_bytes;
 
 pub use skein_admission::{Attributes, Operation, Version};
@@ -78,8 +78,8 @@ impl Warnings {
 ///
 /// # Errors
 /// When the daemon stops.
-pub async fn is_needed(shell: &Shell, call: &Call) -> Result<bool, Status> {
-    Ok(!call.context.is_exempt && configured::now(shell).await?.admits())
+pub async fn is_needed(api: &ApiState, call: &Call) -> Result<bool, Status> {
+    Ok(!call.context.is_exempt && configured::now(api).await?.admits())
 }
 
 /// [`Attributes::options`] of a create or an update.
@@ -95,7 +95,7 @@ pub fn write_options(query: &Query) -> Value {
 /// # Errors
 /// When a webhook refuses, or fails under `failurePolicy: Fail`.
 pub fn mutate<'a>(
-    shell: &'a Shell,
+    api: &'a ApiState,
     call: &'a Call,
     attributes: &'a Attributes,
     object: &'a mut Value,
@@ -103,12 +103,12 @@ pub fn mutate<'a>(
     convert: &'a dyn Convert,
 ) -> BoxFuture<'a, Result<bool, Status>> {
     Box::pin(async move {
-        let configured = configured::now(shell).await?;
+        let configured = configured::now(api).await?;
         let hooks = matching(&configured.mutating, attributes);
         if hooks.is_empty() || call.context.is_exempt {
             return Ok(false);
         }
-        let run = Run::of(shell, call, attributes, convert).await?;
+        let run = Run::of(api, call, attributes, convert).await?;
         let own = one_shots::own_containers(object, old);
         // How many changes there were, and how many of them each webhook has seen that wants to see later ones.
         let (mut changes, mut seen) = (0_usize, Vec::new());
@@ -136,7 +136,7 @@ pub fn mutate<'a>(
 /// # Errors
 /// When one of them refuses, or fails under `failurePolicy: Fail`.
 pub fn validate<'a>(
-    shell: &'a Shell,
+    api: &'a ApiState,
     call: &'a Call,
     attributes: &'a Attributes,
     object: &'a Value,
@@ -144,13 +144,13 @@ pub fn validate<'a>(
     convert: &'a dyn Convert,
 ) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        let configured = configured::now(shell).await?;
+        let configured = configured::now(api).await?;
         let hooks = matching(&configured.validating, attributes);
         let has_policy = configured.policies.iter().any(|(policy, _)| policy.version(attributes).is_some());
         if (hooks.is_empty() && !has_policy) || call.context.is_exempt {
             return Ok(());
         }
-        let run = Run::of(shell, call, attributes, convert).await?;
+        let run = Run::of(api, call, attributes, convert).await?;
         for (policy, bindings) in &configured.policies {
             run.judge(policy, bindings, object, old).await?;
         }
@@ -174,18 +174,18 @@ fn matching<'a>(hooks: &'a [Hook], attributes: &Attributes) -> Vec<&'a Hook> {
 }
 
 /// The Namespace that a request is in; null if it is in none.
-async fn namespace_of(shell: &Shell, attributes: &Attributes) -> Result<Arc<Value>, Status> {
+async fn namespace_of(api: &ApiState, attributes: &Attributes) -> Result<Arc<Value>, Status> {
     let name = attributes.namespace.as_str();
     if name.is_empty() {
         return Ok(Arc::new(Value::Null));
     }
-    let found = shell.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.into() });
+    let found = api.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.into() });
     Ok(found.await?.ok_or_else(|| Status::not_found(&NAMESPACES, name))?.value.load())
 }
 
 /// What all webhooks and policies share of one request.
 struct Run<'a> {
-    shell: &'a Shell,
+    api: &'a ApiState,
     call: &'a Call,
     attributes: &'a Attributes,
     convert: &'a dyn Convert,
@@ -194,12 +194,12 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     async fn of(
-        shell: &'a Shell,
+        api: &'a ApiState,
         call: &'a Call,
         attributes: &'a Attributes,
         convert: &'a dyn Convert,
     ) -> Result<Self, Status> {
-        Ok(Run { shell, call, attributes, convert, namespace: namespace_of(shell, attributes).await? })
+        Ok(Run { api, call, attributes, convert, namespace: namespace_of(api, attributes).await? })
     }
 
     fn request<'r>(&'r self, version: &'r Version, object: &'r Value, old: &'r Value) -> Request<'r> {
@@ -231,7 +231,7 @@ impl<'a> Run<'a> {
             Ok(None) => return Ok(None),
             Err(error) => return Ok(Some(webhook.failed(attributes, &error))),
         };
-        let verdict = match hook.client.post(self.shell, &review, webhook.timeout_s).await {
+        let verdict = match hook.client.post(self.api, &review, webhook.timeout_s).await {
             Ok(answer) => webhook.verdict(&review, &answer, mutates),
             Err(error) => Err(CallError::Unanswered(error.to_string())),
         };
@@ -272,22 +272,22 @@ impl<'a> Run<'a> {
     /// The objects among which a binding's parameters are; `None` if there is nowhere to look.
     async fn params(&self, policy: &Policy, binding: &Binding) -> Result<Option<Vec<Arc<Rendered>>>, Status> {
         let Some((api_version, kind)) = &policy.param_kind else { return Ok(None) };
-        let Some((kind, is_namespaced)) = stored_kind(self.shell, api_version, kind).await? else { return Ok(None) };
+        let Some((kind, is_namespaced)) = stored_kind(self.api, api_version, kind).await? else { return Ok(None) };
         let namespace = is_namespaced.then(|| binding.param_namespace(self.attributes));
         if namespace == Some("") {
             return Ok(None);
         }
-        Ok(Some(self.shell.backend.list(kind, namespace.map(Arc::from)).await?))
+        Ok(Some(self.api.backend.list(kind, namespace.map(Arc::from)).await?))
     }
 }
 
 /// The kind that objects are stored under, and whether they are in namespaces.
-async fn stored_kind(shell: &Shell, api_version: &str, kind: &str) -> Result<Option<(Kind, bool)>, Status> {
+async fn stored_kind(api: &ApiState, api_version: &str, kind: &str) -> Result<Option<(Kind, bool)>, Status> {
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
     if let Some(row) = resource::SERVED.iter().find(|row| row.group == group && row.kind_name == kind) {
         return Ok(Some((row.kind(), row.namespaced)));
     }
-    let definitions = shell.backend.list(Kind::new(DEFINITION_KIND), None).await?;
+    let definitions = api.backend.list(Kind::new(DEFINITION_KIND), None).await?;
     let mut all = definitions.iter().map(|one| &*one.value);
     let found = all.find(|one| text(&one["spec"]["group"]) == group && text(&one["spec"]["names"]["kind"]) == kind);
     Ok(found.map(|one| (Kind::new(text(&one["metadata"]["name"])), one["spec"]["scope"] == "Namespaced")))

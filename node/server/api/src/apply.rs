@@ -15,18 +15,18 @@ use super::answer::Answer;
 use super::backend::Rendered;
 use super::read;
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::write::{self, Change, RACES_LIMIT};
 
 /// Answers an apply.
 ///
 /// # Errors
 /// When the body or the result is invalid, other managers own conflicting fields, or every retry lost a race.
-pub async fn apply(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn apply(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?;
     let (namespace, name) = (&*target.object.namespace, target.name());
     let applied = Applied::read(target.resource, namespace, name, &asked.call.body, &options)?;
-    apply_read(shell, asked, target, &applied, &options).await
+    apply_read(api, asked, target, &applied, &options).await
 }
 
 /// Applies a parsed body.
@@ -34,24 +34,24 @@ pub async fn apply(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
 /// # Errors
 /// As [`apply`].
 pub async fn apply_read(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     applied: &Applied,
     options: &ApplyOptions,
 ) -> Result<Answer, Status> {
     for race in 1.. {
-        let found = shell.backend.authored(target.object.clone()).await?;
+        let found = api.backend.authored(target.object.clone()).await?;
         let step = match found {
             None => create(target, applied, options),
-            Some((current, authored)) => update(shell, target, (&current, authored), applied, options),
+            Some((current, authored)) => update(api, target, (&current, authored), applied, options),
         };
         // A rejected apply is not retried.
         let step = step?;
         let seen = step.current.as_ref().map(|current| current.heads.clone());
-        match step.carry_out(shell, asked, target).await {
+        match step.carry_out(api, asked, target).await {
             Err(status) if matches!(status.reason, "Conflict" | "AlreadyExists") && race < RACES_LIMIT => {
-                write::until_shown_again(shell, &target.object, seen.as_deref()).await?;
+                write::until_shown_again(api, &target.object, seen.as_deref()).await?;
             }
             other => return other,
         }
@@ -68,19 +68,19 @@ struct Step {
 }
 
 impl Step {
-    async fn carry_out(self, shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+    async fn carry_out(self, api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
         let Step { current, mut prepared, change } = self;
         let Some(current) = current else {
             // Permission to patch does not imply permission to create.
             let namespace = &target.object.namespace;
             let creates = access::on_object(target.resource, "create", namespace, target.name(), None);
-            access::permit(shell, &asked.call.caller.user, &creates).await?;
-            let owner = write::owner(shell, target.resource, &target.object.namespace).await?;
-            Box::pin(built_in::mutate(shell, asked, target, None, &mut prepared)).await?;
-            return write::create_prepared(shell, asked, target.resource, owner, prepared, change).await;
+            access::permit(api, &asked.call.caller.user, &creates).await?;
+            let owner = write::owner(api, target.resource, &target.object.namespace).await?;
+            Box::pin(built_in::mutate(api, asked, target, None, &mut prepared)).await?;
+            return write::create_prepared(api, asked, target.resource, owner, prepared, change).await;
         };
-        let after = write::update(shell, asked, target, &current, prepared, change).await?;
-        Ok(after.into_answer(shell, target))
+        let after = write::update(api, asked, target, &current, prepared, change).await?;
+        Ok(after.into_answer(api, target))
     }
 }
 
@@ -92,14 +92,14 @@ fn create(target: &Target, applied: &Applied, options: &ApplyOptions) -> Result<
 }
 
 fn update(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     (current, authored): (&Rendered, Authored),
     applied: &Applied,
     options: &ApplyOptions,
 ) -> Result<Step, Status> {
     let resource = target.resource;
-    write::lock(shell, target, current, applied.resource_version.as_deref())?;
+    write::lock(api, target, current, applied.resource_version.as_deref())?;
     let owners = owners::owners(resource, &authored);
     let prepared = onto(resource, &current.value, applied, &owners, options)?;
     let mut notes = owners::note_applied(resource, &authored, &owners, &options.manager, &applied.fields)?;

@@ -8,36 +8,36 @@ use skein_images::Author;
 use skein_model::request::{WriteOp, WriteRequest};
 use skein_model::session::{Client, Session, is_recorded};
 
-use crate::shell::{Call, Origin, Shell, now_ms};
+use crate::state::{ApiState, Call, Origin, now_ms};
 use crate::writer::Attribution;
 
 /// The header by which kubectl, skein's commands and the page name a command.
 pub(crate) const SESSION_HEADER: &str = "kubectl-session";
 
 /// Makes a write one of a user, and of that user's operation.
-pub(crate) fn sign(shell: &Shell, author: &Author, request: &mut WriteRequest) {
+pub(crate) fn sign(api: &ApiState, author: &Author, request: &mut WriteRequest) {
     let Author { user, agent, session } = author;
     request.user.clone_from(user);
     let client = Client { user, agent, header: session.as_deref(), computer: None, connection: None };
-    let session = session_of(shell, client);
+    let session = session_of(api, client);
     request.request_id.extend(session.map(|session| format!("\t{session}")));
 }
 
 /// Ends the operation that lasts as long as a client's connection, if there is one.
-pub(crate) fn end_connection(shell: &Shell, from: SocketAddr) {
-    shell.operations.lock().unwrap_or_else(PoisonError::into_inner).end_connection(from);
+pub(crate) fn end_connection(api: &ApiState, from: SocketAddr) {
+    api.operations.lock().unwrap_or_else(PoisonError::into_inner).end_connection(from);
 }
 
-fn session_of(shell: &Shell, client: Client<'_>) -> Option<Session> {
-    shell.operations.lock().unwrap_or_else(PoisonError::into_inner).of(&shell.backend.me(), client, now_ms())
+fn session_of(api: &ApiState, client: Client<'_>) -> Option<Session> {
+    api.operations.lock().unwrap_or_else(PoisonError::into_inner).of(&api.backend.me(), client, now_ms())
 }
 
 /// What stands for the caller's computer. That of a node is the same over its socket, on loopback and at its address.
-pub fn computer_of(shell: &Shell, call: &Call) -> String {
+pub fn computer_of(api: &ApiState, call: &Call) -> String {
     let address = match call.origin {
         Origin::Network(from) if !from.ip().to_canonical().is_loopback() => from.ip().to_canonical().to_string(),
         _ => {
-            let url = (shell.server_url)();
+            let url = (api.server_url)();
             let own = url.trim_start_matches("https://").parse::<SocketAddr>();
             own.map_or(url, |own| own.ip().to_string())
         }
@@ -46,7 +46,7 @@ pub fn computer_of(shell: &Shell, call: &Call) -> String {
 }
 
 /// Adds its hidden fields to a write, and its session if a person makes it.
-pub(crate) fn attribute(shell: &Shell, call: &Call, request: &mut WriteRequest) {
+pub(crate) fn attribute(api: &ApiState, call: &Call, request: &mut WriteRequest) {
     request.request_id.retain(|letter| letter != '\t');
     let notes = &call.context.notes;
     if let WriteOp::Create { edits, .. } | WriteOp::Edit { edits, .. } = &mut request.op {
@@ -54,7 +54,7 @@ pub(crate) fn attribute(shell: &Shell, call: &Call, request: &mut WriteRequest) 
         edits.extend(notes.iter().cloned());
     }
     let session = match &call.context.attribution {
-        Attribution::Author(author) => return sign(shell, author, request),
+        Attribution::Author(author) => return sign(api, author, request),
         Attribution::Undo { session, manager } => {
             (request.manager, request.operation) = manager.clone();
             session.clone()
@@ -66,9 +66,9 @@ pub(crate) fn attribute(shell: &Shell, call: &Call, request: &mut WriteRequest) 
         Attribution::Caller => {
             let connection = if let Origin::Network(from) = call.origin { Some(from) } else { None };
             let agent = call.header(header::USER_AGENT.as_str()).unwrap_or("");
-            let computer = computer_of(shell, call);
+            let computer = computer_of(api, call);
             let header = call.header(SESSION_HEADER);
-            session_of(shell, Client { user: &request.user, agent, header, computer: Some(&computer), connection })
+            session_of(api, Client { user: &request.user, agent, header, computer: Some(&computer), connection })
         }
     };
     request.request_id.extend(session.map(|session| format!("\t{session}")));

@@ -22,7 +22,7 @@ use skein_gossip::once::LogThrottle;
 use skein_kube::time::rfc3339_micro;
 use tokio::sync::oneshot;
 
-use super::shell::now_ms;
+use super::state::now_ms;
 use crate::metrics::Metrics;
 
 pub mod entry;

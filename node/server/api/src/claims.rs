@@ -15,7 +15,7 @@ use skein_values::storage;
 
 use super::backend::{ApiRef, Rendered};
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::write::{After, preview, send};
 
 const POLICY: &str = "persistentVolumeReclaimPolicy";
@@ -26,20 +26,20 @@ const NOT_YET: &str = "a node of an earlier release would delete the data all th
 ///
 /// # Errors
 /// 422 for a class that retains volumes while not all nodes honour that.
-pub(super) async fn admit(shell: &Shell, target: &Target, new: &mut Value) -> Result<Option<String>, Status> {
+pub(super) async fn admit(api: &ApiState, target: &Target, new: &mut Value) -> Result<Option<String>, Status> {
     if *target.resource == STORAGE_CLASSES && new["reclaimPolicy"] == "Retain" {
         let provisioner = new["provisioner"].as_str().unwrap_or_default();
         if provisioner == PROVISIONER
             || storage::is_local_provisioner(provisioner)
             || storage::is_local_name(target.name())
         {
-            may_retain(shell, target, "reclaimPolicy").await?;
+            may_retain(api, target, "reclaimPolicy").await?;
         }
     }
     if *target.resource != PERSISTENT_VOLUME_CLAIMS {
         return Ok(None);
     }
-    let volumes = shell.backend.list(PERSISTENT_VOLUMES.kind(), None).await?;
+    let volumes = api.backend.list(PERSISTENT_VOLUMES.kind(), None).await?;
     let is_its = |volume: &&Arc<Rendered>| {
         let reference = &volume.value["spec"]["claimRef"];
         reference["namespace"] == *target.object.namespace && reference["name"] == target.name()
@@ -53,7 +53,7 @@ pub(super) async fn admit(shell: &Shell, target: &Target, new: &mut Value) -> Re
     // A claim that chooses its volume takes that volume's class.
     let chooses = named.is_some() || new["spec"]["selector"].is_object() || !reserved.is_empty();
     if new["spec"]["storageClassName"].is_null() && !chooses {
-        let classes = shell.backend.list(STORAGE_CLASSES.kind(), None).await?;
+        let classes = api.backend.list(STORAGE_CLASSES.kind(), None).await?;
         let marked = classes.iter().filter(|class| storage::is_default(&class.value));
         let marked = marked.map(|class| (name_of(class), class.value["metadata"]["creationTimestamp"].as_str()));
         if let Some(class) = storage::default_class(marked) {
@@ -80,8 +80,8 @@ fn name_of(object: &Rendered) -> &str {
     object.value["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-async fn may_retain(shell: &Shell, target: &Target, field: &str) -> Result<(), Status> {
-    if shell.backend.features().await?.has(Feature::RetainedVolumes) {
+async fn may_retain(api: &ApiState, target: &Target, field: &str) -> Result<(), Status> {
+    if api.backend.features().await?.has(Feature::RetainedVolumes) {
         return Ok(());
     }
     let (resource, problem) = (target.resource, Problem::invalid(field, &"Retain".into(), NOT_YET));
@@ -101,7 +101,7 @@ pub(super) fn sets_only_policy(current: &Rendered, new: &Value) -> bool {
 /// # Errors
 /// 422 while not all nodes would honour `Retain`, or when the write is rejected.
 pub(super) async fn set_policy(
-    shell: &Shell,
+    api: &ApiState,
     request: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -110,15 +110,15 @@ pub(super) async fn set_policy(
     let Prepared { object, mut warnings, dry_run, .. } = prepared;
     let retains = object["spec"][POLICY] == "Retain";
     if retains {
-        may_retain(shell, target, &format!("spec.{POLICY}")).await?;
+        may_retain(api, target, &format!("spec.{POLICY}")).await?;
     }
     let text = |field: &str| current.value["spec"]["claimRef"][field].as_str().unwrap_or_default().into();
     let claim = ApiRef { kind: PERSISTENT_VOLUME_CLAIMS.kind(), namespace: text("namespace"), name: text("name") };
-    let key = shell.backend.get(claim).await?.and_then(|claim| claim.key.clone());
+    let key = api.backend.get(claim).await?.and_then(|claim| claim.key.clone());
     let key = key.ok_or_else(|| Status::not_found(target.resource, target.name()))?;
     if !dry_run {
         let op = WriteOp::Edit { key, edits: vec![Flag::Retained.set(retains)], if_heads: None };
-        warnings.extend(send(shell, request, target, op).await?.warnings);
+        warnings.extend(send(api, request, target, op).await?.warnings);
     }
     Ok(After { object: preview::updated(target.resource, current, object), warnings })
 }
@@ -128,7 +128,7 @@ pub(super) async fn set_policy(
 /// # Errors
 /// When the node has stopped.
 pub(super) async fn protection(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     current: &Rendered,
 ) -> Result<Option<&'static str>, Status> {
@@ -136,18 +136,18 @@ pub(super) async fn protection(
     let (finalizer, is_needed) = match target.resource {
         _ if is_marked => return Ok(None),
         it if *it == PERSISTENT_VOLUME_CLAIMS => {
-            (CLAIM_PROTECTION, is_in_use(shell, target).await? || is_retained(shell, current).await?)
+            (CLAIM_PROTECTION, is_in_use(api, target).await? || is_retained(api, current).await?)
         }
         it if *it == PERSISTENT_VOLUMES => (VOLUME_PROTECTION, current.value["status"]["phase"] == "Bound"),
-        it if *it == NAMESPACES => (NAMESPACE_CONTENT, has_content_that_waits(shell, &target.object.name).await?),
+        it if *it == NAMESPACES => (NAMESPACE_CONTENT, has_content_that_waits(api, &target.object.name).await?),
         _ => return Ok(None),
     };
     // The leader of an earlier release would never remove it.
-    Ok((is_needed && shell.backend.features().await?.has(Feature::ClaimProtection)).then_some(finalizer))
+    Ok((is_needed && api.backend.features().await?.has(Feature::ClaimProtection)).then_some(finalizer))
 }
 
-async fn is_in_use(shell: &Shell, claim: &Target) -> Result<bool, Status> {
-    let pods = shell.backend.list(PODS.kind(), Some(claim.object.namespace.clone())).await?;
+async fn is_in_use(api: &ApiState, claim: &Target) -> Result<bool, Status> {
+    let pods = api.backend.list(PODS.kind(), Some(claim.object.namespace.clone())).await?;
     Ok(pods.iter().map(|pod| &*pod.value).any(|pod| {
         pod["spec"]["nodeName"].is_string()
             && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
@@ -156,21 +156,21 @@ async fn is_in_use(shell: &Shell, claim: &Target) -> Result<bool, Status> {
 }
 
 /// Whether a claim has a provisioned volume that is retained, or was.
-async fn is_retained(shell: &Shell, claim: &Rendered) -> Result<bool, Status> {
+async fn is_retained(api: &ApiState, claim: &Rendered) -> Result<bool, Status> {
     let name = claim.value["spec"]["volumeName"].as_str().filter(|name| name.starts_with(VOLUME_PREFIX));
     let Some(name) = name else { return Ok(false) };
-    let volume = shell.backend.get(ApiRef { kind: PERSISTENT_VOLUMES.kind(), namespace: "".into(), name: name.into() });
+    let volume = api.backend.get(ApiRef { kind: PERSISTENT_VOLUMES.kind(), namespace: "".into(), name: name.into() });
     Ok(volume.await?.is_some_and(|volume| volume.key.is_some() || volume.value["spec"][POLICY] == "Retain"))
 }
 
-async fn has_content_that_waits(shell: &Shell, namespace: &Arc<str>) -> Result<bool, Status> {
+async fn has_content_that_waits(api: &ApiState, namespace: &Arc<str>) -> Result<bool, Status> {
     for resource in resource::all().filter(|resource| resource.namespaced && resource.allows("update")) {
-        for object in shell.backend.list(resource.kind(), Some(namespace.clone())).await? {
+        for object in api.backend.list(resource.kind(), Some(namespace.clone())).await? {
             let has_finalizers = !object.value.outline()["metadata"]["finalizers"][0].is_null();
-            if has_finalizers || (*resource == PERSISTENT_VOLUME_CLAIMS && is_retained(shell, &object).await?) {
+            if has_finalizers || (*resource == PERSISTENT_VOLUME_CLAIMS && is_retained(api, &object).await?) {
                 return Ok(true);
             }
         }
     }
-    super::remove::has_custom_kinds(shell).await
+    super::remove::has_custom_kinds(api).await
 }

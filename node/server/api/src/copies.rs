@@ -9,7 +9,7 @@ use skein_model::witness;
 
 use super::backend::{ApiRef, Rendered};
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// The label of a Node that neither votes nor keeps copies. Clients can neither set nor remove it.
 const OBSERVER_LABEL: &str = "node-role.kubernetes.io/observer";
@@ -20,7 +20,7 @@ const OBSERVER_LABEL: &str = "node-role.kubernetes.io/observer";
 /// # Errors
 /// 422 when it asks for what a replicated volume cannot do.
 pub(super) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     current: Option<&Rendered>,
     new: &Value,
@@ -34,7 +34,7 @@ pub(super) async fn admit(
     for (i, claim) in claims.iter().enumerate() {
         let Some(name) = claim.class() else { continue };
         let class = ApiRef { kind: STORAGE_CLASSES.kind(), namespace: "".into(), name: name.into() };
-        let class = shell.backend.get(class).await?;
+        let class = api.backend.get(class).await?;
         let class = class.as_ref().map(|class| &*class.value);
         let Some(count) = copies::count(name, class) else { continue };
         if !claim.may_span_sites(class) {
@@ -48,13 +48,13 @@ pub(super) async fn admit(
         return Err(Status::invalid(resource.group, resource.kind_name, target.name(), &problems));
     }
     let Some(count) = most_copies.filter(|_| current.is_none()) else { return Ok(Vec::new()) };
-    let nodes = shell.backend.list(NODES.kind(), None).await?;
+    let nodes = api.backend.list(NODES.kind(), None).await?;
     let labels = nodes.iter().map(|node| &node.value["metadata"]["labels"]);
     let machines: Vec<&Value> = labels.filter(|labels| labels[OBSERVER_LABEL].is_null()).collect();
     let staying = machines.iter().filter(|labels| labels[ROAMS_LABEL] != "true");
     let sites = staying.filter_map(|labels| labels[SITE_LABEL].as_str());
     let witness = ApiRef { kind: SECRETS.kind(), namespace: "kube-system".into(), name: witness::SECRET.into() };
-    let are_enough = machines.len() == 2 && shell.backend.get(witness).await?.is_some();
+    let are_enough = machines.len() == 2 && api.backend.get(witness).await?.is_some();
     let few = copies::warning_of_sites(sites, most_at_one_site)
         .or_else(|| copies::warning_of_few(machines.len(), count).filter(|_| !are_enough));
     Ok(sharing.into_iter().chain(few).collect())

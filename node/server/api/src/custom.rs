@@ -15,7 +15,7 @@ use super::answer::{Answer, add_warnings, failure, json_answer};
 use super::backend::ApiRef;
 use super::read::{self, Shown};
 use super::routes::ApiRequest;
-use super::shell::{Call, Shell};
+use super::state::{ApiState, Call};
 use skein_kube::query::Query;
 
 mod admit;
@@ -30,7 +30,7 @@ pub use view::is_missing;
 
 /// A request about a custom kind.
 struct Request<'a> {
-    shell: &'a Arc<Shell>,
+    api: &'a Arc<ApiState>,
     asked: &'a ApiRequest<'a>,
     view: View,
     /// Empty for all namespaces, or for a cluster-scoped kind.
@@ -44,7 +44,7 @@ struct Request<'a> {
 ///
 /// # Errors
 /// When the caller may not make it, or the verb failed.
-pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call, parts: &[&str]) -> Result<Option<Answer>, Status> {
+pub(crate) async fn serve(api: &Arc<ApiState>, call: &Call, parts: &[&str]) -> Result<Option<Answer>, Status> {
     let ["apis", group, version, rest @ ..] = parts else { return Ok(None) };
     let (namespace, plural, rest) = match rest {
         ["namespaces", namespace, plural, rest @ ..] => (*namespace, *plural, rest),
@@ -54,7 +54,7 @@ pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call, parts: &[&str]) -> Re
     if resource::find(group, version, plural).is_some() {
         return Ok(None);
     }
-    let Some(view) = catalog::now(shell).await?.view(group, version, plural)? else { return Ok(None) };
+    let Some(view) = catalog::now(api).await?.view(group, version, plural)? else { return Ok(None) };
     let (name, subresource, part) =
         object_and_part(&view.served, namespace, rest).ok_or_else(Status::no_such_resource)?;
     let query = Query::parse(call.uri.query())?;
@@ -70,8 +70,8 @@ pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call, parts: &[&str]) -> Re
         verb => (verb, ""),
     };
     let action = Action::Resource { verb, group, resource: plural, subresource, namespace, name: about };
-    access::permit(shell, &call.caller.user, &action).await?;
-    let request = Request { shell, asked: &asked, view, namespace: namespace.into(), name: name.into(), part };
+    access::permit(api, &call.caller.user, &action).await?;
+    let request = Request { api, asked: &asked, view, namespace: namespace.into(), name: name.into(), part };
     let answer = Box::pin(request.answer(verb)).await;
     let Some(warning) = &request.served().version().warning else { return answer.map(Some) };
     let mut answer = answer.unwrap_or_else(|status| failure(&status));
@@ -106,11 +106,11 @@ impl Request<'_> {
     }
 
     async fn answer(&self, verb: &str) -> Result<Answer, Status> {
-        let (shell, asked, shown) = (self.shell, self.asked, Shown::Custom(self.view.clone()));
+        let (api, asked, shown) = (self.api, self.asked, Shown::Custom(self.view.clone()));
         let is_in_scope = self.served().definition().namespaced != self.namespace.is_empty();
         let answer = match (verb, self.name.is_empty()) {
-            ("watch", _) => return read::watch(shell, asked, shown, self.scope()).await,
-            ("list", _) => return read::list(shell, asked, shown, self.scope()).await,
+            ("watch", _) => return read::watch(api, asked, shown, self.scope()).await,
+            ("list", _) => return read::list(api, asked, shown, self.scope()).await,
             ("get", _) => return self.get(&shown).await,
             ("create", true) if is_in_scope => self.create().await?,
             ("update" | "patch", false) => self.change(asked.call.method == Method::PATCH).await?,
@@ -122,13 +122,13 @@ impl Request<'_> {
     }
 
     async fn get(&self, shown: &Shown) -> Result<Answer, Status> {
-        let found = self.shell.backend.get(self.object(&self.name)).await?;
+        let found = self.api.backend.get(self.object(&self.name)).await?;
         let found = found.ok_or_else(|| self.served().not_found(&self.name))?;
-        let object = self.view.show(self.shell, &found).await?;
+        let object = self.view.show(self.api, &found).await?;
         if self.part == Part::Scale {
             return Ok(json_answer(StatusCode::OK, &self.served().scale(&object)?));
         }
-        read::one(self.asked, shown, &object, self.shell.hub.version_of(&found))
+        read::one(self.asked, shown, &object, self.api.hub.version_of(&found))
     }
 
     /// The response to a write.

@@ -19,7 +19,7 @@ use skein_values::kind::CLIENT_CA_NAME;
 use super::backend::Rendered;
 use super::claims;
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::write::{After, edits, owner, preview, send_as};
 
 /// The kinds of such objects.
@@ -118,7 +118,7 @@ pub(super) fn store_labels(resource: &Resource, old: &mut Value, new: &Value) {
 /// # Errors
 /// When it cannot be written over, or the write was not taken.
 pub(super) async fn write_over(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -126,7 +126,7 @@ pub(super) async fn write_over(
     (notes, operation): (Vec<Edit>, Operation),
 ) -> Result<After, Status> {
     if *target.resource == PERSISTENT_VOLUMES && claims::sets_only_policy(current, &prepared.object) {
-        return claims::set_policy(shell, asked, target, current, prepared).await;
+        return claims::set_policy(api, asked, target, current, prepared).await;
     }
     if let Some(why) = why_fixed(target.resource) {
         return Err(Status::forbidden(target.resource, target.name(), why));
@@ -136,13 +136,13 @@ pub(super) async fn write_over(
         return Ok(After { object: preview::updated(target.resource, current, object), warnings });
     }
     let kind = target.resource.kind();
-    let owner = owner(shell, target.resource, &target.object.namespace).await?;
+    let owner = owner(api, target.resource, &target.object.namespace).await?;
     let name =
         owner.map_or_else(|| NameKey::root(&kind, target.name()), |owner| owner.name_of_child(&kind, target.name()));
-    let mut edits = edits(shell, target, None, kind, json!({}), object).await?;
+    let mut edits = edits(api, target, None, kind, json!({}), object).await?;
     edits.extend(notes);
-    let reply = send_as(shell, asked, target, WriteOp::Create { name, edits }, operation).await?;
+    let reply = send_as(api, asked, target, WriteOp::Create { name, edits }, operation).await?;
     warnings.extend(reply.warnings);
-    let after = shell.backend.get(target.object.clone()).await?;
+    let after = api.backend.get(target.object.clone()).await?;
     Ok(After { object: after.as_deref().unwrap_or(current).clone(), warnings })
 }

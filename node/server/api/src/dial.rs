@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::backend::{ApiRef, Stopped};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::{logs, streams};
 
 /// The longest answer of a webhook, in bytes.
@@ -118,21 +118,21 @@ impl ServicePort {
         format!("{}.{}.svc", self.name, self.namespace)
     }
 
-    pub(crate) async fn connect(&self, shell: &Shell) -> Result<Connection, Unanswered> {
+    pub(crate) async fn connect(&self, api: &ApiState) -> Result<Connection, Unanswered> {
         let (namespace, name) = (self.namespace.as_str().into(), self.name.as_str().into());
-        let service = shell.backend.get(ApiRef { kind: SERVICES.kind(), namespace, name }).await?;
+        let service = api.backend.get(ApiRef { kind: SERVICES.kind(), namespace, name }).await?;
         let service = service.ok_or_else(|| Unanswered::NoService(self.name.clone()))?;
         let (spec, number) = (&service.value["spec"], self.port.parse::<u16>().ok());
         if let Some(number) = number.filter(|_| spec["type"] == "ExternalName" && !self.only_pods) {
             return Ok(crate::outbound::connect(text(&spec["externalName"]), number).await?);
         }
-        let slices = shell.backend.list(ENDPOINT_SLICES.kind(), Some(self.namespace.as_str().into())).await?;
+        let slices = api.backend.list(ENDPOINT_SLICES.kind(), Some(self.namespace.as_str().into())).await?;
         let port_name = self.port_name(spec, number)?;
         let (mut near, mut far) = (Vec::new(), Vec::new());
         for slice in &slices {
             for endpoint in self.endpoints(&slice.value, port_name) {
-                let node = logs::node_id(shell, &endpoint.node, &Value::Null).await;
-                if node.is_ok_and(|node| node == shell.backend.me()) {
+                let node = logs::node_id(api, &endpoint.node, &Value::Null).await;
+                if node.is_ok_and(|node| node == api.backend.me()) {
                     near.push(endpoint);
                 } else {
                     far.push(endpoint);
@@ -143,12 +143,12 @@ impl ServicePort {
         near.truncate(ATTEMPTS_LIMIT);
         let last = near.pop().ok_or_else(|| Unanswered::NoEndpoints(self.name.clone()))?;
         for endpoint in &near {
-            match timeout(ATTEMPT_WAIT, endpoint.connect(shell)).await {
+            match timeout(ATTEMPT_WAIT, endpoint.connect(api)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 _ => tracing::debug!(service = %self.name, address = %endpoint.address, "an endpoint does not answer"),
             }
         }
-        last.connect(shell).await
+        last.connect(api).await
     }
 
     fn port_name<'a>(&self, spec: &'a Value, number: Option<u16>) -> Result<&'a str, Unanswered> {
@@ -177,19 +177,19 @@ impl ServicePort {
 }
 
 impl Endpoint {
-    async fn connect(&self, shell: &Shell) -> Result<Connection, Unanswered> {
+    async fn connect(&self, api: &ApiState) -> Result<Connection, Unanswered> {
         let Some(pod) = &self.pod else { return Ok(crate::outbound::connect(&self.address, self.port).await?) };
-        let found = shell.backend.get(pod.clone()).await?;
+        let found = api.backend.get(pod.clone()).await?;
         let found = found.ok_or_else(|| DialError::Connect(format!("the pod {} is gone", pod.name)))?;
-        let connection = to_pod(shell, &found.value, self.port).await;
+        let connection = to_pod(api, &found.value, self.port).await;
         Ok(connection.map_err(|status| DialError::Connect(status.message))?)
     }
 }
 
 /// Connects to a port of a pod.
-pub(crate) async fn to_pod(shell: &Shell, pod: &Value, port: u16) -> Result<Connection, Status> {
+pub(crate) async fn to_pod(api: &ApiState, pod: &Value, port: u16) -> Result<Connection, Status> {
     if pod["spec"]["hostNetwork"] != true {
-        return Ok(Box::new(streams::connect(shell, pod, port).await?));
+        return Ok(Box::new(streams::connect(api, pod, port).await?));
     }
     // Through its node, the ports that listen only on the machine's loopback would be open too.
     let address = pod["status"]["podIP"].as_str().ok_or_else(|| Status::bad_request("the pod has no address yet"))?;
@@ -234,7 +234,7 @@ impl Client {
     /// [`ANSWER_LIMIT`].
     pub fn post<'a>(
         &'a self,
-        shell: &'a Shell,
+        api: &'a ApiState,
         body: &'a Value,
         timeout_s: u64,
     ) -> BoxFuture<'a, Result<Value, PostError>> {
@@ -249,14 +249,14 @@ impl Client {
                 None => text(&self.config["url"]).to_owned(),
             };
             let url = format!("{base}?timeout={timeout_s}s");
-            let answer = timeout(Duration::from_secs(timeout_s), self.send(shell, service.as_ref(), &url, body)).await;
+            let answer = timeout(Duration::from_secs(timeout_s), self.send(api, service.as_ref(), &url, body)).await;
             answer.unwrap_or(Err(Unanswered::Timeout)).map_err(|why| PostError { url, why })
         })
     }
 
     async fn send(
         &self,
-        shell: &Shell,
+        api: &ApiState,
         service: Option<&ServicePort>,
         url: &str,
         body: &Value,
@@ -274,7 +274,7 @@ impl Client {
         let host = authority.host().trim_matches(['[', ']']);
         let _turn = self.room.acquire().await.map_err(|_| Stopped)?;
         let connection = match service {
-            Some(service) => service.connect(shell).await?,
+            Some(service) => service.connect(api).await?,
             None => crate::outbound::connect(host, authority.port_u16().unwrap_or(HTTPS_PORT)).await?,
         };
         let tls = self.tls.get_or_init(|| Tls::new(Trust::Bundle(&bundle(&self.config)?), None)).clone()?;

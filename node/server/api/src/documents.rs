@@ -11,7 +11,7 @@ use skein_kube::{discovery, openapi};
 use super::answer::{Answer, bytes_answer, json_answer};
 use super::custom::catalog;
 use super::proxy::aggregated;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// Whether a path is that of a document which depends on the cluster's state.
 pub(crate) fn is_its(parts: &[&str]) -> bool {
@@ -22,8 +22,8 @@ pub(crate) fn is_its(parts: &[&str]) -> bool {
 ///
 /// # Errors
 /// 404 when there is none.
-pub(crate) async fn serve(shell: &Arc<Shell>, parts: &[&str], accept: &str) -> Result<Answer, Status> {
-    let (accept, definitions) = (parse_accept(accept), catalog::now(shell).await?);
+pub(crate) async fn serve(api: &Arc<ApiState>, parts: &[&str], accept: &str) -> Result<Answer, Status> {
+    let (accept, definitions) = (parse_accept(accept), catalog::now(api).await?);
     if parts.first() == Some(&"openapi") {
         let wants_protobuf = accept.iter().any(|entry| entry.media_type.ends_with("+protobuf"));
         let parts: Vec<String> = parts[1..].iter().map(|part| (*part).to_owned()).collect();
@@ -34,7 +34,7 @@ pub(crate) async fn serve(shell: &Arc<Shell>, parts: &[&str], accept: &str) -> R
         return built.await.map_err(|error| Status::internal(&error.to_string()))?.ok_or_else(Status::no_such_resource);
     }
     let mut extra = definitions.catalog.discovery();
-    extra.extend(aggregated::groups(shell).await?);
+    extra.extend(aggregated::groups(api).await?);
     let document = match parts {
         [_, group] => discovery::group(group, &extra),
         [_, group, version] => discovery::resources(group, version, &extra),

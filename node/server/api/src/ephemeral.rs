@@ -17,20 +17,20 @@ use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::Rendered;
 use super::read::{self, object_answer};
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::write::{lock, send};
 
 /// Answers a patch or replace. Only the resulting pod's ephemeral containers are used.
 ///
 /// # Errors
 /// When one is not valid or would be taken away, the pod does not exist, is being stopped, or is not the one that was seen.
-pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn change(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = asked.write_options()?;
-    let current = read::object(shell, target).await?;
+    let current = read::object(api, target).await?;
     let Some(key) = current.key.clone() else {
         return Err(Status::forbidden(target.resource, target.name(), "the pod is being stopped"));
     };
-    let shown = Versioned { value: &current.value, version: shell.hub.version_of(&current) }.to_value();
+    let shown = Versioned { value: &current.value, version: api.hub.version_of(&current) }.to_value();
     let (content_type, body, fields) = (asked.content_type(), &asked.call.body, options.field_validation);
     let (mut new, version, repeated) = if asked.call.method == Method::PUT {
         let (new, repeated) = body::read(content_type, body, fields)?;
@@ -45,9 +45,9 @@ pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
         let message = format!("the name of the object ({other}) does not match the name on the URL ({name})");
         return Err(Status::bad_request(message));
     }
-    let if_heads = lock(shell, target, &current, version.as_deref())?;
+    let if_heads = lock(api, target, &current, version.as_deref())?;
     let (path, mut listed) = (["spec", "ephemeralContainers"], new["spec"]["ephemeralContainers"].clone());
-    Box::pin(built_in::field(shell, asked, target, &current, (&path[..], &mut listed))).await?;
+    Box::pin(built_in::field(api, asked, target, &current, (&path[..], &mut listed))).await?;
     if let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut).filter(|_| !listed.is_null()) {
         spec.insert("ephemeralContainers".to_owned(), listed);
     }
@@ -55,25 +55,25 @@ pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
     warnings.extend(repeated);
     let mut value = (*current.value).clone();
     value["spec"]["ephemeralContainers"] = all.clone().into();
-    Box::pin(pods::admit(shell, asked.call, target, Some(&current.value), &mut value)).await?;
+    Box::pin(pods::admit(api, asked.call, target, Some(&current.value), &mut value)).await?;
     if options.dry_run {
         let object = Rendered { value: value.into(), ..(*current).clone() };
-        return Ok(object_answer(shell, target.resource, StatusCode::OK, &object));
+        return Ok(object_answer(api, target.resource, StatusCode::OK, &object));
     }
-    let edits = edits(shell, target, &current, &key, &all).await?;
+    let edits = edits(api, target, &current, &key, &all).await?;
     if !edits.is_empty() {
-        let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
+        let reply = send(api, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
         warnings.extend(reply.warnings);
     }
-    let (after, _) = read::managed(shell, target).await?;
-    let mut answer = object_answer(shell, target.resource, StatusCode::OK, &after);
+    let (after, _) = read::managed(api, target).await?;
+    let mut answer = object_answer(api, target.resource, StatusCode::OK, &after);
     add_warnings(answer.headers_mut(), &warnings);
     Ok(answer)
 }
 
 /// The edits that add the new containers and remove those of the slot's earlier pods.
 async fn edits(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     current: &Rendered,
     key: &ObjectKey,
@@ -88,9 +88,9 @@ async fn edits(
     let old = if before.is_empty() { json!({}) } else { stored(uid, &before) };
     let new = stored(uid, all);
     let kind = target.resource.kind();
-    let edits = shell.backend.edits(Some(key.clone()), kind, old, new).await?;
+    let edits = api.backend.edits(Some(key.clone()), kind, old, new).await?;
     let mut edits = edits.map_err(Status::bad_request)?;
-    let known = shell.backend.authored(target.object.clone()).await?;
+    let known = api.backend.authored(target.object.clone()).await?;
     let leaves = known.iter().flat_map(|(_, authored)| authored.leaves.keys());
     let stale = leaves.filter(|path| path.starts_with(EPHEMERAL_FIELD) && !path.contains(uid));
     if !edits.is_empty() {

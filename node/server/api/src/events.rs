@@ -14,7 +14,7 @@ use skein_model::request::{Durability, WriteOp, WriteReply, WriteRequest};
 
 use super::backend::Rendered;
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::write::{random_bytes, send, send_as};
 
 /// How many events of clients each peer keeps for a namespace.
@@ -39,7 +39,7 @@ pub fn is_event(resource: &Resource) -> bool {
 /// # Errors
 /// When the write was not taken.
 pub async fn tell(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     namespace: &ObjectKey,
@@ -47,9 +47,9 @@ pub async fn tell(
     operation: Operation,
 ) -> Result<WriteReply, Status> {
     edits.push(Edit::set(SHOWN_NAME_LEAF, Scalar::str(target.name())));
-    let prefix = prefix_of(shell);
+    let prefix = prefix_of(api);
     for _ in 0..RACES_LIMIT {
-        let known = shell.backend.list(Kind::new(EVENTS.stored_kind), Some(target.object.namespace.clone())).await?;
+        let known = api.backend.list(Kind::new(EVENTS.stored_kind), Some(target.object.namespace.clone())).await?;
         let mine = known.iter().filter(|event| event.key.as_ref().is_some_and(|key| key.name().starts_with(&prefix)));
         let mine: Vec<&Rendered> = mine.map(|event| &**event).collect();
         let is_free = |place: &usize| !mine.iter().any(|event| named(event) == format!("{prefix}{place}"));
@@ -59,7 +59,7 @@ pub async fn tell(
                 let Some(oldest) = mine.iter().min_by_key(|event| event.stamp) else { break };
                 if let Some(key) = oldest.key.clone() {
                     // A concurrent delete frees the name just as well.
-                    drop(send(shell, asked, target, WriteOp::Delete { key, if_heads: None }).await);
+                    drop(send(api, asked, target, WriteOp::Delete { key, if_heads: None }).await);
                 }
                 named(oldest).to_owned()
             }
@@ -68,7 +68,7 @@ pub async fn tell(
         };
         let name = namespace.name_of_child(&Kind::new(EVENTS.stored_kind), &name);
         let op = WriteOp::Create { name, edits: edits.clone() };
-        match send_as(shell, asked, target, op, operation).await {
+        match send_as(api, asked, target, op, operation).await {
             Err(status) if status.reason == "AlreadyExists" => {}
             other => return other,
         }
@@ -77,9 +77,9 @@ pub async fn tell(
 }
 
 /// Deletes the events of clients that are older than they are kept. `now_ms`: milliseconds since the Unix epoch.
-pub async fn sweep(shell: &Shell, now_ms: u64) {
-    let Ok(events) = shell.backend.list(Kind::new(EVENTS.stored_kind), None).await else { return };
-    let prefix = prefix_of(shell);
+pub async fn sweep(api: &ApiState, now_ms: u64) {
+    let Ok(events) = api.backend.list(Kind::new(EVENTS.stored_kind), None).await else { return };
+    let prefix = prefix_of(api);
     for event in events {
         let Some(key) = event.key.clone() else { continue };
         let own = key.name().starts_with(&prefix);
@@ -96,7 +96,7 @@ pub async fn sweep(shell: &Shell, now_ms: u64) {
             operation: Operation::Update,
             request_id: hex::encode(id),
         };
-        match shell.backend.write(request).await {
+        match api.backend.write(request).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!(%error, "an old event was not deleted"),
             Err(_) => return,
@@ -105,8 +105,8 @@ pub async fn sweep(shell: &Shell, now_ms: u64) {
 }
 
 /// The prefix of this peer's stored event names.
-fn prefix_of(shell: &Shell) -> String {
-    format!("{}.", shell.backend.me().short().to_lowercase())
+fn prefix_of(api: &ApiState) -> String {
+    format!("{}.", api.backend.me().short().to_lowercase())
 }
 
 /// The name that an event is stored by.

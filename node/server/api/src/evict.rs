@@ -22,26 +22,26 @@ use super::backend::{ApiRef, Rendered};
 use super::read;
 use super::remove::remove;
 use super::routes::{ApiRequest, Target};
-use super::shell::{Shell, now_ms};
+use super::state::{ApiState, now_ms};
 use super::write::{RACES_LIMIT, send, until_shown_again};
 
 /// Answers an eviction.
 ///
 /// # Errors
 /// 429 while a volume of the pod is being moved or a budget does not allow it, else as a deletion.
-pub(super) async fn evict(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub(super) async fn evict(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let mut body = body::decode(asked.content_type(), &asked.call.body)?;
-    Box::pin(built_in::of_other_kind(shell, asked, target, &mut body, &Value::Null)).await?;
+    Box::pin(built_in::of_other_kind(api, asked, target, &mut body, &Value::Null)).await?;
     let mut options = read_delete_options(body["deleteOptions"].take())?;
     options.is_eviction = true;
     options.dry_run |= asked.write_options()?.dry_run;
-    let current = read::object(shell, target).await?;
+    let current = read::object(api, target).await?;
     if is_of_use(&current.value) && current.key.is_some() {
         // First, so that an eviction that must wait takes nothing from the budget.
-        ask_volumes(shell, target, &current.value).await?;
-        ask_budget(shell, asked, target, &current.value, options.dry_run).await?;
+        ask_volumes(api, target, &current.value).await?;
+        ask_budget(api, asked, target, &current.value, options.dry_run).await?;
     }
-    let removed = remove(shell, asked, target, &current, &options).await?;
+    let removed = remove(api, asked, target, &current, &options).await?;
     let mut answer = status_answer(StatusCode::CREATED, &status::done(StatusCode::CREATED.as_u16()));
     for warning in removed.headers().get_all(WARNING) {
         answer.headers_mut().append(WARNING, warning.clone());
@@ -56,11 +56,11 @@ fn is_of_use(pod: &Value) -> bool {
 }
 
 /// Refuses while a volume of the pod is being moved: the pod serves until the copy is whole, and `kubectl drain` prints the progress.
-async fn ask_volumes(shell: &Shell, target: &Target, pod: &Value) -> Result<(), Status> {
+async fn ask_volumes(api: &ApiState, target: &Target, pod: &Value) -> Result<(), Status> {
     for name in volume_claim::named_by(&pod["spec"]) {
         let namespace = target.object.namespace.clone();
         let claim = ApiRef { kind: PERSISTENT_VOLUME_CLAIMS.kind(), namespace, name: name.as_str().into() };
-        let Some(claim) = shell.backend.get(claim).await? else { continue };
+        let Some(claim) = api.backend.get(claim).await? else { continue };
         if let Some(why) = why_moving(&name, &claim.value) {
             return Err(Status::new(429, "TooManyRequests", why));
         }
@@ -79,14 +79,14 @@ fn why_moving(name: &str, claim: &Value) -> Option<String> {
 
 /// Checks the pod's disruption budget, if any, and records the eviction in it.
 async fn ask_budget(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     pod: &Value,
     dry_run: bool,
 ) -> Result<(), Status> {
     for race in 1.. {
-        let all = shell.backend.list(POD_DISRUPTION_BUDGETS.kind(), Some(target.object.namespace.clone())).await?;
+        let all = api.backend.list(POD_DISRUPTION_BUDGETS.kind(), Some(target.object.namespace.clone())).await?;
         let mut over = all.into_iter().filter(|budget| selects(&budget.value, pod));
         let Some(budget) = over.next() else { return Ok(()) };
         if over.next().is_some() {
@@ -103,9 +103,9 @@ async fn ask_budget(
         if dry_run {
             return Ok(());
         }
-        match note(shell, asked, &budget, pod).await {
+        match note(api, asked, &budget, pod).await {
             Err(failure) if failure.code == 409 && race < RACES_LIMIT => {
-                until_shown_again(shell, &target_of(&budget.value).object, Some(&budget.heads)).await?;
+                until_shown_again(api, &target_of(&budget.value).object, Some(&budget.heads)).await?;
             }
             // It was deleted meanwhile.
             Err(failure) if failure.code == 404 => return Ok(()),
@@ -120,14 +120,14 @@ async fn ask_budget(
 }
 
 /// Records an eviction in its budget, conditional on the budget being unchanged.
-async fn note(shell: &Arc<Shell>, asked: &ApiRequest<'_>, budget: &Rendered, pod: &Value) -> Result<(), Status> {
+async fn note(api: &Arc<ApiState>, asked: &ApiRequest<'_>, budget: &Rendered, pod: &Value) -> Result<(), Status> {
     let target = target_of(&budget.value);
-    let known = shell.backend.authored(target.object.clone()).await?;
+    let known = api.backend.authored(target.object.clone()).await?;
     let leaves = known.map(|(_, authored)| authored.leaves).unwrap_or_default();
     let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
     let Some(key) = budget.key.clone() else { return Ok(()) };
     let op = WriteOp::Edit { key, edits: budget::evict(&leaves, uid, now_ms()), if_heads: Some(budget.heads.clone()) };
-    send(shell, asked, &target, op).await.map(drop)
+    send(api, asked, &target, op).await.map(drop)
 }
 
 fn target_of(budget: &Value) -> Target {

@@ -16,17 +16,17 @@ use skein_netplan::service::ServiceSpec;
 
 use super::backend::{Rendered, Stopped};
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// The warnings for storing an Ingress, pods with host ports, or the range of addresses. A Service's depend on what it is given.
 ///
 /// # Errors
 /// When the node stops.
-pub(super) async fn warnings(shell: &Shell, target: &Target, new: &Value) -> Result<Vec<String>, Stopped> {
-    if is_settings(target) && shell.backend.features().await?.has(Feature::ApiAddress) {
+pub(super) async fn warnings(api_state: &ApiState, target: &Target, new: &Value) -> Result<Vec<String>, Stopped> {
+    if is_settings(target) && api_state.backend.features().await?.has(Feature::ApiAddress) {
         // Settings that cannot be read give no address.
         let api = |settings: &Value| Settings::of(settings).ok()?.api;
-        let before = shell.backend.get(target.object.clone()).await?.and_then(|stored| api(&stored.value));
+        let before = api_state.backend.get(target.object.clone()).await?.and_then(|stored| api(&stored.value));
         let warning = |old| {
             format!(
                 "kubeconfigs that name {old} stop working; to keep the API there, write that address first in the range"
@@ -35,14 +35,14 @@ pub(super) async fn warnings(shell: &Shell, target: &Target, new: &Value) -> Res
         return Ok(before.filter(|old| api(new) != Some(*old)).map(warning).into_iter().collect());
     }
     if !host_ports_of(new).is_empty() {
-        return shell.backend.port_warnings(target.object.clone(), new.clone()).await;
+        return api_state.backend.port_warnings(target.object.clone(), new.clone()).await;
     }
-    if *target.resource != INGRESSES || !is_ours(new, &shell.backend.list(INGRESS_CLASSES.kind(), None).await?) {
+    if *target.resource != INGRESSES || !is_ours(new, &api_state.backend.list(INGRESS_CLASSES.kind(), None).await?) {
         return Ok(Vec::new());
     }
-    let services = shell.backend.list(SERVICES.kind(), None).await?;
-    let mut warnings = shell.backend.port_warnings(target.object.clone(), new.clone()).await?;
-    let is_early = !shell.backend.features().await?.has(Feature::IngressAnnotations);
+    let services = api_state.backend.list(SERVICES.kind(), None).await?;
+    let mut warnings = api_state.backend.port_warnings(target.object.clone(), new.clone()).await?;
+    let is_early = !api_state.backend.features().await?.has(Feature::IngressAnnotations);
     warnings.extend(of_ingress(
         (target.object.namespace.clone(), target.object.name.clone()),
         new,

@@ -3,7 +3,7 @@
 use axum::http::{StatusCode, Uri};
 
 use super::answer::{Answer, text_answer};
-use super::shell::Shell;
+use super::state::ApiState;
 use skein_kube::query::Query;
 
 /// Whether the daemon answers at all.
@@ -12,7 +12,7 @@ const PING: &str = "ping";
 const STATE: &str = "state";
 
 /// Answers, if the path is one of these.
-pub async fn answer(shell: &Shell, uri: &Uri) -> Option<Answer> {
+pub async fn answer(api: &ApiState, uri: &Uri) -> Option<Answer> {
     let path = uri.path().trim_end_matches('/').strip_prefix('/')?;
     let (name, one) = path.split_once('/').map_or((path, None), |(name, check)| (name, Some(check)));
     let checks: &[&'static str] = match name {
@@ -35,7 +35,7 @@ pub async fn answer(shell: &Shell, uri: &Uri) -> Option<Answer> {
             report.push_str(&format!("[+]{check} excluded: ok\n"));
             continue;
         }
-        let holds = check != STATE || shell.backend.ready().await;
+        let holds = check != STATE || api.backend.ready().await;
         well &= holds;
         let line = if holds {
             format!("[+]{check} ok\n")

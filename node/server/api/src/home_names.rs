@@ -7,7 +7,7 @@ use skein_kube::status::Status;
 use skein_netplan::home_names::{CONFIG_MAP, HomeNames};
 
 use crate::routes::Target;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 /// Returns a warning for each part that has no effect.
 ///
@@ -15,7 +15,7 @@ use crate::shell::{Call, Shell};
 /// 403 if the names change and the caller is no administrator. Whoever sets them can lead any pod's connections elsewhere, and many
 /// programs may write all ConfigMaps.
 pub(crate) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     call: &Call,
     target: &Target,
     old: Option<&Value>,
@@ -27,7 +27,7 @@ pub(crate) async fn admit(
     let user = &call.caller.user;
     let all = Action::Resource { verb: "*", group: "*", resource: "*", subresource: "", namespace: "", name: "" };
     let is_changed = old.is_none_or(|old| old["data"] != new["data"]);
-    if is_changed && !user.is_master() && shell.known.now(&*shell.backend).await?.policy.allows(user, &all).is_none() {
+    if is_changed && !user.is_master() && api.known.now(&*api.backend).await?.policy.allows(user, &all).is_none() {
         let message = "this ConfigMap sets names for all pods, so only a user with the role cluster-admin may write it";
         return Err(Status::new(403, "Forbidden", message));
     }

@@ -6,14 +6,14 @@ use skein_kube::status::Status;
 
 use super::backend::Rendered;
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// Applies the namespace's LimitRanges to an object's containers. `current` is the previous version.
 ///
 /// # Errors
 /// 403 when it is above a maximum or below a minimum.
 pub(super) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     current: Option<&Rendered>,
     new: &mut Value,
@@ -21,7 +21,7 @@ pub(super) async fn admit(
     if !limits::concern(target.resource) {
         return Ok(());
     }
-    let ranges = crate::namespaces::limit_ranges(shell, &target.object.namespace).await?;
+    let ranges = crate::namespaces::limit_ranges(api, &target.object.namespace).await?;
     let ranges: Vec<&Value> = ranges.iter().map(|range| &*range.value).collect();
     if ranges.is_empty() {
         return Ok(());

@@ -17,7 +17,7 @@ use skein_kube::time::parse_rfc3339;
 use super::answer::{Answer, set_content_type, too_many};
 use super::backend::{ApiRef, Backend, LogError, LogRequest, LogStream};
 use super::remote_logs;
-use super::shell::{Call, Shell, now_ms};
+use super::state::{ApiState, Call, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
 use crate::fairness::streams::Full;
 
@@ -38,14 +38,14 @@ const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 ///
 /// # Errors
 /// When the container does not exist, has not started, or its node cannot be reached.
-pub async fn serve(shell: &Arc<Shell>, call: &Call, pod: &Value, query: &Query) -> Result<Answer, Status> {
+pub async fn serve(api: &Arc<ApiState>, call: &Call, pod: &Value, query: &Query) -> Result<Answer, Status> {
     let request = log_request(pod, query)?;
     let limit = query.number("limitBytes")?;
     if limit == Some(0) {
         return Err(Status::new(422, "Invalid", "limitBytes: must be greater than 0"));
     }
     let upgrade = socket::agree(call).await?;
-    let share = shell.logs.take(call.caller.own()).map_err(|full| {
+    let share = api.logs.take(call.caller.own()).map_err(|full| {
         let message = match full {
             Full::OfUser => "you have too many log streams open at this peer; close some, or ask another peer",
             Full::InAll => "too many logs are read through this peer; try again, or ask another peer",
@@ -53,20 +53,20 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, pod: &Value, query: &Query) 
         too_many(message, 1)
     })?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
-    let node = node_id(shell, node, pod).await?;
-    let opened = if node == shell.backend.me() {
-        shell.backend.open(request).await
+    let node = node_id(api, node, pod).await?;
+    let opened = if node == api.backend.me() {
+        api.backend.open(request).await
     } else {
-        remote_logs::open(&*shell.backend, node, request).await
+        remote_logs::open(&*api.backend, node, request).await
     };
     let log = opened.map_err(|error| match error {
         LogError::NotFound(message) => Status::new(404, "NotFound", message),
         LogError::Unavailable(message) => Status::unavailable(message, 0),
     })?;
-    let log = log_while_read(limited(log, limit), UNREAD_LIMIT, shell.metrics.clone());
-    let log = log.take_until(shell.stop.clone().cancelled_owned()).take_until(call.until_revoked(shell, share));
+    let log = log_while_read(limited(log, limit), UNREAD_LIMIT, api.metrics.clone());
+    let log = log.take_until(api.stop.clone().cancelled_owned()).take_until(call.until_revoked(api, share));
     if let Some(upgrade) = upgrade {
-        return Ok(socket::serve(shell, upgrade, log.boxed()));
+        return Ok(socket::serve(api, upgrade, log.boxed()));
     }
     let mut answer = Response::new(Body::from_stream(log));
     *answer.status_mut() = StatusCode::OK;
@@ -149,13 +149,13 @@ fn since_ms(query: &Query) -> Result<Option<u64>, Status> {
 }
 
 /// A node's id by the name that its pods show.
-pub(super) async fn node_id(shell: &Shell, node: &str, pod: &Value) -> Result<NodeId, Status> {
+pub(super) async fn node_id(api: &ApiState, node: &str, pod: &Value) -> Result<NodeId, Status> {
     if node.is_empty() {
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
         return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
     }
     let object = ApiRef { kind: Kind::new("Node"), namespace: "".into(), name: node.into() };
-    let rendered = shell.backend.get(object).await?;
+    let rendered = api.backend.get(object).await?;
     let id = rendered.as_ref().and_then(|node| id_of_node(&node.value));
     id.ok_or_else(|| Status::unavailable(format!("node {node} is not known (any more), nor are its pods"), 0))
 }

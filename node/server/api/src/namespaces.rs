@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use skein_kube::resource::{LIMIT_RANGES, NAMESPACES, RESOURCE_QUOTAS, Resource};
 
 use crate::backend::{ApiRef, Rendered, Stopped};
-use crate::shell::Shell;
+use crate::state::ApiState;
 
 /// How many answers of each sort are remembered. Further ones are asked for each time.
 const ANSWERS_LIMIT: usize = 1024;
@@ -26,8 +26,8 @@ struct Answers {
 }
 
 impl Known {
-    async fn now(shell: &Shell) -> Result<Arc<Self>, Stopped> {
-        shell.namespaces.current_or(async { Ok(Known::default()) }).await
+    async fn now(api: &ApiState) -> Result<Arc<Self>, Stopped> {
+        api.namespaces.current_or(async { Ok(Known::default()) }).await
     }
 
     fn lock(&self) -> MutexGuard<'_, Answers> {
@@ -39,12 +39,12 @@ pub(crate) fn matters(object: &ApiRef) -> bool {
     [&NAMESPACES, &RESOURCE_QUOTAS, &LIMIT_RANGES].iter().any(|row| row.stored_kind == object.kind.as_str())
 }
 
-pub(crate) async fn get(shell: &Shell, name: &Arc<str>) -> Result<Option<Arc<Rendered>>, Stopped> {
-    let known = Known::now(shell).await?;
+pub(crate) async fn get(api: &ApiState, name: &Arc<str>) -> Result<Option<Arc<Rendered>>, Stopped> {
+    let known = Known::now(api).await?;
     if let Some(namespace) = known.lock().namespaces.get(name) {
         return Ok(Some(namespace.clone()));
     }
-    let found = shell.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.clone() }).await?;
+    let found = api.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.clone() }).await?;
     let mut answers = known.lock();
     if answers.namespaces.len() < ANSWERS_LIMIT {
         answers.namespaces.extend(found.clone().map(|namespace| (name.clone(), namespace)));
@@ -52,21 +52,21 @@ pub(crate) async fn get(shell: &Shell, name: &Arc<str>) -> Result<Option<Arc<Ren
     Ok(found)
 }
 
-pub(crate) async fn quotas(shell: &Shell, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
-    list(shell, &RESOURCE_QUOTAS, namespace).await
+pub(crate) async fn quotas(api: &ApiState, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
+    list(api, &RESOURCE_QUOTAS, namespace).await
 }
 
-pub(crate) async fn limit_ranges(shell: &Shell, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
-    list(shell, &LIMIT_RANGES, namespace).await
+pub(crate) async fn limit_ranges(api: &ApiState, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
+    list(api, &LIMIT_RANGES, namespace).await
 }
 
-async fn list(shell: &Shell, resource: &Resource, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
-    let known = Known::now(shell).await?;
+async fn list(api: &ApiState, resource: &Resource, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
+    let known = Known::now(api).await?;
     let place = (resource.stored_kind, namespace.clone());
     if known.lock().lacking.contains(&place) {
         return Ok(Vec::new());
     }
-    let all = shell.backend.list(resource.kind(), Some(namespace.clone())).await?;
+    let all = api.backend.list(resource.kind(), Some(namespace.clone())).await?;
     let mut answers = known.lock();
     if all.is_empty() && answers.lacking.len() < ANSWERS_LIMIT {
         answers.lacking.insert(place);

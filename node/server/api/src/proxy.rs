@@ -23,7 +23,7 @@ use super::answer::Answer;
 use super::backend::ApiRef;
 use super::dial::{self, ServicePort};
 use super::routes::Target;
-use super::shell::{Call, Shell};
+use super::state::{ApiState, Call};
 use super::{access, read};
 use skein_kube::query::decode_part;
 
@@ -43,10 +43,10 @@ struct ProxyPath<'a> {
 }
 
 /// Answers a request that another server is to answer; `None` for all others.
-pub(crate) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Option<Answer>, Status> {
+pub(crate) async fn serve(api: &Arc<ApiState>, call: &Call) -> Result<Option<Answer>, Status> {
     match ProxyPath::of(call.uri.path()) {
-        Some(path) => forward(shell, call, path).await.map(Some),
-        None => aggregated::serve(shell, call).await,
+        Some(path) => forward(api, call, path).await.map(Some),
+        None => aggregated::serve(api, call).await,
     }
 }
 
@@ -85,7 +85,7 @@ fn verb_of(method: &Method) -> &'static str {
     }
 }
 
-fn forward<'a>(shell: &'a Arc<Shell>, call: &'a Call, path: ProxyPath<'a>) -> BoxFuture<'a, Result<Answer, Status>> {
+fn forward<'a>(api: &'a Arc<ApiState>, call: &'a Call, path: ProxyPath<'a>) -> BoxFuture<'a, Result<Answer, Status>> {
     Box::pin(async move {
         let (namespace, id, resource) = (decode_part(path.namespace)?, decode_part(path.id)?, path.resource);
         // Roles name the whole of `http:web:80`, as in Kubernetes.
@@ -98,21 +98,21 @@ fn forward<'a>(shell: &'a Arc<Shell>, call: &'a Call, path: ProxyPath<'a>) -> Bo
             namespace: &namespace,
             name: &id,
         };
-        access::permit(shell, &call.caller.user, &action).await?;
+        access::permit(api, &call.caller.user, &action).await?;
         let wrong = || Status::bad_request(format!("{id:?} must be NAME, NAME:PORT, or http or https:NAME:PORT"));
         let (is_secure, name, port) = split_id(&id).ok_or_else(wrong)?;
         let object = ApiRef { kind: resource.kind(), namespace: namespace.as_str().into(), name: name.into() };
         let target = Target { resource, object };
         let options = json!({"kind": format!("{}ProxyOptions", resource.kind_name), "path": path.rest});
-        built_in::connection(shell, call, &target, options).await?;
-        let found = read::object(shell, &target).await?;
+        built_in::connection(api, call, &target, options).await?;
+        let found = read::object(api, &target).await?;
         let query = call.uri.query().map_or_else(String::new, |query| format!("?{query}"));
         if path.rest.is_empty() && verb == "get" && !call.headers.contains_key(header::UPGRADE) {
             // Relative links need the slash.
             return moved(&format!("{}/{query}", path.prefix));
         }
-        let relay = Relay::begin(shell, call)?;
-        let (mut connection, host) = connect(shell, &target, &found.value, port).await?;
+        let relay = Relay::begin(api, call)?;
+        let (mut connection, host) = connect(api, &target, &found.value, port).await?;
         if is_secure {
             let tls = Tls::new(Trust::Anyone, None).map_err(unreachable)?;
             connection = tls.secure("localhost", connection).await.map_err(unreachable)?;
@@ -127,11 +127,11 @@ fn forward<'a>(shell: &'a Arc<Shell>, call: &'a Call, path: ProxyPath<'a>) -> Bo
 }
 
 /// A connection, and the `Host` to ask for.
-async fn connect(shell: &Shell, target: &Target, object: &Value, port: &str) -> Result<(Connection, String), Status> {
+async fn connect(api: &ApiState, target: &Target, object: &Value, port: &str) -> Result<(Connection, String), Status> {
     if *target.resource == SERVICES {
         let (namespace, name) = (target.object.namespace.to_string(), target.name().to_owned());
         let service = ServicePort { namespace, name, port: port.to_owned(), only_pods: true };
-        return Ok((service.connect(shell).await.map_err(unreachable)?, service.host()));
+        return Ok((service.connect(api).await.map_err(unreachable)?, service.host()));
     }
     let declared =
         elements(&object["spec"]["containers"]).find_map(|one| dial::port_of(&one["ports"][0]["containerPort"]));
@@ -140,7 +140,7 @@ async fn connect(shell: &Shell, target: &Target, object: &Value, port: &str) -> 
         _ => port.parse().map_err(|_| Status::bad_request(format!("the port of a pod is a number, not {port:?}")))?,
     };
     let host = format!("{}:{port}", object["status"]["podIP"].as_str().unwrap_or("localhost"));
-    Ok((dial::to_pod(shell, object, port).await?, host))
+    Ok((dial::to_pod(api, object, port).await?, host))
 }
 
 fn moved(to: &str) -> Result<Answer, Status> {

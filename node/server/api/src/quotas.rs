@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::backend::{ApiRef, Rendered};
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// How many locks all namespaces share. Two that have the same one wait for each other's writes.
 const LOCKS: usize = 32;
@@ -26,7 +26,7 @@ pub(super) struct QuotaLocks {
 /// # Errors
 /// 403 when a quota has no room for it.
 pub(super) async fn admit<'s>(
-    shell: &'s Shell,
+    api: &'s ApiState,
     target: &Target,
     current: Option<&Rendered>,
     new: &Value,
@@ -40,37 +40,37 @@ pub(super) async fn admit<'s>(
         }
         Some(_) => return Ok(None),
     };
-    take_turn(shell, &target.object, &charge, |why| Status::forbidden(target.resource, target.name(), why)).await
+    take_turn(api, &target.object, &charge, |why| Status::forbidden(target.resource, target.name(), why)).await
 }
 
 /// The same for a new custom object. `forbid` words the refusal.
 pub(super) async fn admit_custom<'s>(
-    shell: &'s Shell,
+    api: &'s ApiState,
     object: &ApiRef,
     forbid: impl Fn(&str) -> Status,
 ) -> Result<Option<MutexGuard<'s, ()>>, Status> {
-    take_turn(shell, object, &Charge::of(object.kind.as_str(), &Value::Null), forbid).await
+    take_turn(api, object, &Charge::of(object.kind.as_str(), &Value::Null), forbid).await
 }
 
 async fn take_turn<'s>(
-    shell: &'s Shell,
+    api: &'s ApiState,
     object: &ApiRef,
     charge: &Charge,
     forbid: impl Fn(&str) -> Status,
 ) -> Result<Option<MutexGuard<'s, ()>>, Status> {
-    if object.namespace.is_empty() || charge.is_empty() || covering(shell, object, charge).await?.is_empty() {
+    if object.namespace.is_empty() || charge.is_empty() || covering(api, object, charge).await?.is_empty() {
         return Ok(None);
     }
-    let QuotaLocks { hasher, locks } = &shell.quota_turns;
+    let QuotaLocks { hasher, locks } = &api.quota_turns;
     let turn = locks[hasher.hash_one(&object.namespace) as usize % LOCKS].lock().await;
-    match covering(shell, object, charge).await?.iter().find_map(|quota| quota.refusal(charge)) {
+    match covering(api, object, charge).await?.iter().find_map(|quota| quota.refusal(charge)) {
         Some(why) => Err(forbid(&why)),
         None => Ok(Some(turn)),
     }
 }
 
-async fn covering(shell: &Shell, object: &ApiRef, charge: &Charge) -> Result<Vec<Quota>, Status> {
-    let quotas = crate::namespaces::quotas(shell, &object.namespace).await?;
+async fn covering(api: &ApiState, object: &ApiRef, charge: &Charge) -> Result<Vec<Quota>, Status> {
+    let quotas = crate::namespaces::quotas(api, &object.namespace).await?;
     Ok(quotas.iter().map(|quota| Quota::shown(&quota.value)).filter(|quota| quota.covers(charge)).collect())
 }
 

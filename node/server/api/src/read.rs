@@ -19,7 +19,7 @@ use super::hub::Client;
 use super::managers;
 use super::paging::Page;
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
 
 pub(crate) mod list;
@@ -42,8 +42,8 @@ enum Form {
 ///
 /// # Errors
 /// When it does not exist, or the daemon stops.
-pub async fn object(shell: &Shell, target: &Target) -> Result<Arc<Rendered>, Status> {
-    let found = shell.backend.get(target.object.clone()).await?;
+pub async fn object(api: &ApiState, target: &Target) -> Result<Arc<Rendered>, Status> {
+    let found = api.backend.get(target.object.clone()).await?;
     found.ok_or_else(|| Status::not_found(target.resource, target.name()))
 }
 
@@ -51,8 +51,8 @@ pub async fn object(shell: &Shell, target: &Target) -> Result<Arc<Rendered>, Sta
 ///
 /// # Errors
 /// As [`object`].
-pub async fn managed(shell: &Shell, target: &Target) -> Result<(Rendered, Authored), Status> {
-    let found = shell.backend.authored(target.object.clone()).await?;
+pub async fn managed(api: &ApiState, target: &Target) -> Result<(Rendered, Authored), Status> {
+    let found = api.backend.authored(target.object.clone()).await?;
     let (object, authored) = found.ok_or_else(|| Status::not_found(target.resource, target.name()))?;
     Ok((with_managed_fields(target.resource, &object, &authored), authored))
 }
@@ -78,13 +78,13 @@ pub(crate) fn set_managed_fields(resource: &Resource, object: &mut Value, author
 ///
 /// # Errors
 /// When the object does not exist or the form cannot be had.
-pub async fn get(shell: &Shell, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let form = form(asked)?;
     let object = match form {
-        Form::Table(..) => object(shell, target).await?,
-        Form::Object | Form::Metadata => Arc::new(managed(shell, target).await?.0),
+        Form::Table(..) => object(api, target).await?,
+        Form::Object | Form::Metadata => Arc::new(managed(api, target).await?.0),
     };
-    one(asked, &Shown::BuiltIn(target.resource), &object.value, shell.hub.version_of(&object))
+    one(asked, &Shown::BuiltIn(target.resource), &object.value, api.hub.version_of(&object))
 }
 
 /// Answers with one object, in the form that the client asked for.
@@ -97,8 +97,8 @@ pub(crate) fn one(asked: &ApiRequest<'_>, resource: &Shown, object: &Value, vers
 
 /// Answers a request with an object as it is, after a write.
 #[must_use]
-pub fn object_answer(shell: &Shell, resource: &Resource, code: StatusCode, object: &Rendered) -> Answer {
-    let version = shell.hub.version_of(object);
+pub fn object_answer(api: &ApiState, resource: &Resource, code: StatusCode, object: &Rendered) -> Answer {
+    let version = api.hub.version_of(object);
     let converted = convert::from_stored(resource, &object.value);
     let mut answer = json_answer(code, &Versioned { value: converted.as_ref().unwrap_or(&object.value), version });
     answer.extensions_mut().insert(Written(version));
@@ -139,7 +139,7 @@ pub fn accepts_object(asked: &ApiRequest<'_>) -> Result<(), Status> {
 /// # Errors
 /// When the selector, the form or the version cannot be had.
 pub(crate) async fn list(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     resource: Shown,
     namespace: Option<Arc<str>>,
@@ -147,7 +147,7 @@ pub(crate) async fn list(
     let form = form(asked)?;
     let selector = Selector::of(asked, &resource)?;
     // Before the list is read: it holds at least what the log holds now.
-    let version = shell.hub.version();
+    let version = api.hub.version();
     let exact = asked.query.get("resourceVersionMatch") == Some("Exact");
     if let Some(wanted) = resource_version(asked)?
         && exact
@@ -155,21 +155,21 @@ pub(crate) async fn list(
     {
         return Err(Status::expired("The resourceVersion for the provided list is too old."));
     }
-    let page = fill(shell, &resource, namespace.clone(), &selector, Page::of(&asked.query)?).await?;
+    let page = fill(api, &resource, namespace.clone(), &selector, Page::of(&asked.query)?).await?;
     let is_counted = page.is_first_of_several() && selector.is_empty();
-    let total = if is_counted { Some(shell.backend.count(resource.kind(), namespace).await?) } else { None };
+    let total = if is_counted { Some(api.backend.count(resource.kind(), namespace).await?) } else { None };
     let (objects, metadata) = page.finish(version, total);
-    let objects = if selector.needs_prepared() { objects } else { resource.prepared(shell, &objects).await? };
+    let objects = if selector.needs_prepared() { objects } else { resource.prepared(api, &objects).await? };
     let objects = objects.into_iter().map(|object| {
-        let version = shell.hub.version_of(&object);
+        let version = api.hub.version_of(&object);
         (object, version)
     });
-    let body = list::body(shell.texts.clone(), resource, form, objects.collect(), &metadata);
+    let body = list::body(api.texts.clone(), resource, form, objects.collect(), &metadata);
     Ok(bytes_answer(StatusCode::OK, "application/json", Vec::new()).map(|_| body))
 }
 
 async fn fill(
-    shell: &Shell,
+    api: &ApiState,
     resource: &Shown,
     namespace: Option<Arc<str>>,
     selector: &Selector,
@@ -182,13 +182,13 @@ async fn fill(
             Some(name) => {
                 let namespace = namespace.clone().unwrap_or_default();
                 let object = ApiRef { kind: resource.kind(), namespace, name: name.into() };
-                shell.backend.get(object).await?.into_iter().collect()
+                api.backend.get(object).await?.into_iter().collect()
             }
-            None => shell.backend.list_after(resource.kind(), namespace.clone(), after, count).await?,
+            None => api.backend.list_after(resource.kind(), namespace.clone(), after, count).await?,
         };
         let mut objects: Vec<_> = read.iter().filter(|object| selector.may_select_rendered(object)).cloned().collect();
         if selector.needs_prepared() {
-            objects = resource.prepared(shell, &objects).await?;
+            objects = resource.prepared(api, &objects).await?;
             objects.retain(|object| selector.selects(&object.value));
         }
         page.add(&read, objects);
@@ -201,13 +201,13 @@ async fn fill(
 /// # Errors
 /// When the selector cannot be read.
 pub(crate) async fn selected(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     resource: Shown,
     namespace: Option<Arc<str>>,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
     let selector = Selector::of(asked, &resource)?;
-    Ok(fill(shell, &resource, namespace, &selector, Page::whole()).await?.into_objects())
+    Ok(fill(api, &resource, namespace, &selector, Page::whole()).await?.into_objects())
 }
 
 /// Answers a watch.
@@ -215,7 +215,7 @@ pub(crate) async fn selected(
 /// # Errors
 /// When the selector or the form cannot be had, or too many watches are open.
 pub(crate) async fn watch(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     resource: Shown,
     namespace: Option<Arc<str>>,
@@ -243,7 +243,7 @@ pub(crate) async fn watch(
             Form::Object | Form::Table(..) => (api_version, kind),
         },
         selects: selects(selector),
-        shape: shape(shell.texts.clone(), resource, form),
+        shape: shape(api.texts.clone(), resource, form),
         begin,
         // A client that takes initial events and bookmarks gets a bookmark at once, since old objects' versions are not
         // log positions.
@@ -251,7 +251,7 @@ pub(crate) async fn watch(
         bookmarks,
         timeout: asked.query.number("timeoutSeconds")?.filter(|s| *s > 0).map(Duration::from_secs),
     };
-    watch::serve(shell, asked.call, request).await
+    watch::serve(api, asked.call, request).await
 }
 
 fn selects(selector: Selector) -> Selects {

@@ -25,7 +25,7 @@ use super::claims;
 use super::derived::{is_derived, why_recreated, why_undeletable};
 use super::read::{self, object_answer};
 use super::routes::{ApiRequest, Target};
-use super::shell::{Shell, now_ms};
+use super::state::{ApiState, now_ms};
 use super::write::{After, Change, lock, send, update, write_record};
 
 mod pod;
@@ -49,10 +49,10 @@ const OWNS_PODS: [&Resource; 6] = [
 ///
 /// # Errors
 /// When the object does not exist, is not the one that is meant, or may not be deleted in this way.
-pub async fn one(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn one(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = options(asked)?;
-    let (current, _) = read::managed(shell, target).await?;
-    remove(shell, asked, target, &current, &options).await
+    let (current, _) = read::managed(api, target).await?;
+    remove(api, asked, target, &current, &options).await
 }
 
 /// Answers a delete of all objects that a selector selects.
@@ -60,7 +60,7 @@ pub async fn one(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) ->
 /// # Errors
 /// When one of them could not be deleted; those before it are gone.
 pub async fn collection(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
@@ -69,13 +69,13 @@ pub async fn collection(
         return Err(Status::method_not_allowed(asked.call.method.as_str()));
     }
     let options = options(asked)?;
-    let selected = read::selected(shell, asked, read::Shown::BuiltIn(resource), namespace).await?;
+    let selected = read::selected(api, asked, read::Shown::BuiltIn(resource), namespace).await?;
     for object in selected.into_iter().filter(|object| !is_derived(resource, object)) {
         let text = |field: &str| object.value["metadata"][field].as_str().unwrap_or_default().into();
         let (namespace, name) = (text("namespace"), text("name"));
         let reference = ApiRef { kind: resource.kind(), namespace, name };
         let target = Target { resource, object: reference };
-        match remove(shell, asked, &target, &object, &options).await {
+        match remove(api, asked, &target, &object, &options).await {
             // Deleted concurrently, which counts as success.
             Err(failure) if failure.code == 404 => {}
             other => drop(other?),
@@ -86,27 +86,27 @@ pub async fn collection(
 
 /// Deletes an object as it was seen.
 pub(super) async fn remove(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
 ) -> Result<Answer, Status> {
-    let if_heads = allowed(shell, target, current, options)?;
-    Box::pin(built_in::deletion(shell, asked, target, current, options)).await?;
+    let if_heads = allowed(api, target, current, options)?;
+    Box::pin(built_in::deletion(api, asked, target, current, options)).await?;
     let Some(key) = current.key.clone() else {
-        return remove_unstored(shell, asked, target, current, options).await;
+        return remove_unstored(api, asked, target, current, options).await;
     };
     let dependents = match options.propagation {
         Propagation::Background => Vec::new(),
-        Propagation::Foreground | Propagation::Orphan => dependents(shell, current, &key).await?,
+        Propagation::Foreground | Propagation::Orphan => dependents(api, current, &key).await?,
     };
     let mut warnings = Vec::new();
     // The leader of an earlier release collects nothing outside namespaces.
-    let can_wait = key.namespace().is_some() || shell.backend.features().await?.has(Feature::ClusterOwners);
+    let can_wait = key.namespace().is_some() || api.backend.features().await?.has(Feature::ClusterOwners);
     if options.propagation == Propagation::Orphan {
         for dependent in dependents.iter().filter(|_| !options.dry_run) {
-            disown(shell, asked, dependent, current).await?;
+            disown(api, asked, dependent, current).await?;
         }
     } else if !dependents.is_empty() && !can_wait {
         let count = dependents.len();
@@ -119,51 +119,51 @@ pub(super) async fn remove(
         && ![&resource::PODS, &resource::LEASES, &resource::CRON_JOBS]
             .iter()
             .any(|it| it.stored_kind == target.resource.stored_kind)
-        && has_custom_kinds(shell).await?;
+        && has_custom_kinds(api).await?;
     let goes_last = options.propagation == Propagation::Foreground
         && can_wait
         && (!dependents.is_empty() || is_workload(&key) || asks_leader);
-    let protection = claims::protection(shell, target, current).await?;
+    let protection = claims::protection(api, target, current).await?;
     let mut finalizers = finalizers_for(current, goes_last, options.propagation, protection);
     if asks_leader && options.propagation == Propagation::Orphan && !finalizers.iter().any(|known| known == ORPHAN) {
         finalizers.push(ORPHAN.to_owned());
     }
     if options.dry_run && (finalizers.is_empty() || is_slot) {
-        return Ok(deleted(shell, target, current, options, &warnings));
+        return Ok(deleted(api, target, current, options, &warnings));
     }
     if !finalizers.is_empty() && !is_slot {
-        return mark_deleted(shell, asked, target, current, options, (key, finalizers, if_heads)).await;
+        return mark_deleted(api, asked, target, current, options, (key, finalizers, if_heads)).await;
     }
     let reply = if is_slot {
         // Its finalizers hold it from here on, also if the write that added them was cut short.
-        warnings.extend(write_record(shell, asked, target, current, None).await?);
-        let mut edits = pod::out_of_slot(current, &key, options, shell.backend.features().await?);
+        warnings.extend(write_record(api, asked, target, current, None).await?);
+        let mut edits = pod::out_of_slot(current, &key, options, api.backend.features().await?);
         if let Some(seconds) = options.grace_period_seconds {
-            let known = shell.backend.authored(target.object.clone()).await?;
+            let known = api.backend.authored(target.object.clone()).await?;
             let leaves = known.map(|(_, authored)| authored.leaves).unwrap_or_default();
             edits.extend(grace::of_slot(&leaves, uid_of(current), seconds));
         }
-        send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?
+        send(api, asked, target, WriteOp::Edit { key, edits, if_heads }).await?
     } else {
-        let if_heads = give_grace(shell, asked, target, current, &key, options, if_heads).await?;
-        send(shell, asked, target, WriteOp::Delete { key, if_heads }).await?
+        let if_heads = give_grace(api, asked, target, current, &key, options, if_heads).await?;
+        send(api, asked, target, WriteOp::Delete { key, if_heads }).await?
     };
     if *target.resource == resource::SERVICES {
-        Box::pin(remove_endpoints(shell, asked, target)).await?;
+        Box::pin(remove_endpoints(api, asked, target)).await?;
     }
     warnings.extend(reply.warnings);
-    Ok(deleted(shell, target, current, options, &warnings))
+    Ok(deleted(api, target, current, options, &warnings))
 }
 
 /// Whether there may be objects of kinds that are not searched here. The leader finds those, so a deletion has to wait for it.
-pub(super) async fn has_custom_kinds(shell: &Shell) -> Result<bool, Status> {
+pub(super) async fn has_custom_kinds(api: &ApiState) -> Result<bool, Status> {
     let definitions = Kind::new(skein_model::custom::DEFINITION_KIND);
-    Ok(!shell.backend.list(definitions, None).await?.is_empty())
+    Ok(!api.backend.list(definitions, None).await?.is_empty())
 }
 
 /// Deletes what the API shows and no stored object stands for.
 async fn remove_unstored(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -175,10 +175,10 @@ async fn remove_unstored(
     }
     // A pod that nothing wants any more is only shown until its node has stopped it.
     if current.value["metadata"]["deletionTimestamp"].is_string() {
-        return end_sooner(shell, asked, target, current, options).await;
+        return end_sooner(api, asked, target, current, options).await;
     }
     if is_derived(target.resource, current) && target.resource.namespaced {
-        return Ok(there_again(shell, target, current));
+        return Ok(there_again(api, target, current));
     }
     if is_derived(target.resource, current) {
         return Err(Status::method_not_allowed(why_undeletable(target.resource)));
@@ -189,20 +189,20 @@ async fn remove_unstored(
 
 /// Handles deleting a derived object. In Kubernetes a controller recreates it with a new uid, which tells waiting
 /// clients that the deletion finished. Here it never disappears, so the response names no deleted incarnation.
-fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
+fn there_again(api: &ApiState, target: &Target, current: &Rendered) -> Answer {
     let mut value = (*current.value).clone();
     if let Some(metadata) = value["metadata"].as_object_mut() {
         metadata.remove("uid");
     }
     let nobody = Rendered { value: value.into(), ..current.clone() };
     let warning = format!("{} is there again at once: {}", target.name(), why_recreated(target.resource));
-    deleted(shell, target, &nobody, &DeleteOptions::default(), &[warning])
+    deleted(api, target, &nobody, &DeleteOptions::default(), &[warning])
 }
 
 /// Writes the grace period, and that it is evicted, into an unowned pod's document before deletion. Returns the heads on
 /// which the deletion is conditional.
 async fn give_grace(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -214,19 +214,19 @@ async fn give_grace(
         return Ok(if_heads);
     }
     let mut edits = options.grace_period_seconds.map(|seconds| grace::of_pod(seconds, now_ms())).unwrap_or_default();
-    edits.extend(pod::eviction(current, options, shell.backend.features().await?));
+    edits.extend(pod::eviction(current, options, api.backend.features().await?));
     if edits.is_empty() {
         return Ok(if_heads);
     }
     let is_held = if_heads.is_some();
     let op = WriteOp::Edit { key: key.clone(), edits, if_heads };
-    let reply = send(shell, asked, target, op).await?;
+    let reply = send(api, asked, target, op).await?;
     Ok(is_held.then_some(reply.heads))
 }
 
 /// Handles deleting a terminating pod, which may shorten its grace period.
 async fn end_sooner(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -235,9 +235,9 @@ async fn end_sooner(
     let has_s = current.value["metadata"]["deletionGracePeriodSeconds"].as_u64().unwrap_or(DEFAULT_GRACE_S);
     let seconds = options.grace_period_seconds.filter(|seconds| u64::from(*seconds) < has_s);
     // It only looks terminating, and would stay if its node returned.
-    let seconds = if is_displaced(shell, current).await? { seconds.or(u32::try_from(has_s).ok()) } else { seconds };
+    let seconds = if is_displaced(api, current).await? { seconds.or(u32::try_from(has_s).ok()) } else { seconds };
     let seconds = seconds.filter(|_| !options.dry_run);
-    let Some(seconds) = seconds else { return Ok(object_answer(shell, target.resource, StatusCode::OK, current)) };
+    let Some(seconds) = seconds else { return Ok(object_answer(api, target.resource, StatusCode::OK, current)) };
     let uid = uid_of(current);
     let op = current.filled.clone().and_then(|key| {
         if key.kind().as_str() != SLOT_KIND {
@@ -247,7 +247,7 @@ async fn end_sooner(
     });
     let mut warnings = Vec::new();
     match op {
-        Some(op) => match send(shell, asked, target, op).await {
+        Some(op) => match send(api, asked, target, op).await {
             // The same was asked before.
             Err(failure) if failure.code == 409 => {}
             // The slot went, too, or the namespace.
@@ -256,29 +256,29 @@ async fn end_sooner(
         },
         None => warnings.push(ALREADY_STOPPING.to_owned()),
     }
-    let mut answer = object_answer(shell, target.resource, StatusCode::OK, &at_its_end(target, current, options));
+    let mut answer = object_answer(api, target.resource, StatusCode::OK, &at_its_end(target, current, options));
     add_warnings(answer.headers_mut(), &warnings);
     Ok(answer)
 }
 
 /// Whether a terminating pod is a workload's, and on a node that does not answer.
-async fn is_displaced(shell: &Shell, pod: &Rendered) -> Result<bool, Status> {
+async fn is_displaced(api: &ApiState, pod: &Rendered) -> Result<bool, Status> {
     let is_of_slot = pod.filled.as_ref().is_some_and(|key| key.kind().as_str() == SLOT_KIND);
     let Some(name) = pod.value["spec"]["nodeName"].as_str().filter(|_| is_of_slot) else { return Ok(false) };
     let node =
-        shell.backend.get(ApiRef { kind: resource::NODES.kind(), namespace: "".into(), name: name.into() }).await?;
+        api.backend.get(ApiRef { kind: resource::NODES.kind(), namespace: "".into(), name: name.into() }).await?;
     let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
     Ok(node.is_some_and(|node| !skein_values::json::elements(&node.value["status"]["conditions"]).any(is_ready)))
 }
 
 /// Deletes the Endpoints that were written for a Service, as Kubernetes does. They may hold a lock.
-async fn remove_endpoints(shell: &Shell, asked: &ApiRequest<'_>, service: &Target) -> Result<(), Status> {
+async fn remove_endpoints(api: &ApiState, asked: &ApiRequest<'_>, service: &Target) -> Result<(), Status> {
     let object = ApiRef { kind: resource::ENDPOINTS.kind(), ..service.object.clone() };
-    let Some(key) = shell.backend.get(object.clone()).await?.and_then(|endpoints| endpoints.key.clone()) else {
+    let Some(key) = api.backend.get(object.clone()).await?.and_then(|endpoints| endpoints.key.clone()) else {
         return Ok(());
     };
     let target = Target { resource: &resource::ENDPOINTS, object };
-    match send(shell, asked, &target, WriteOp::Delete { key, if_heads: None }).await {
+    match send(api, asked, &target, WriteOp::Delete { key, if_heads: None }).await {
         Err(failure) if failure.code != 404 => Err(failure),
         _ => Ok(()),
     }
@@ -325,7 +325,7 @@ fn finalizers_for(
 }
 
 /// The objects that name another as their owner in `metadata.ownerReferences`, but for those that end with it by their keys.
-async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<Vec<(Target, Arc<Rendered>)>, Status> {
+async fn dependents(api: &ApiState, owner: &Rendered, key: &ObjectKey) -> Result<Vec<(Target, Arc<Rendered>)>, Status> {
     let metadata = &owner.value["metadata"];
     let namespace: Option<Arc<str>> = metadata["namespace"].as_str().map(Into::into);
     let names_it = |object: &Rendered| {
@@ -340,7 +340,7 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
     for resource in
         resource::all().filter(|resource| (resource.namespaced || namespace.is_none()) && resource.allows("update"))
     {
-        for object in shell.backend.list(resource.kind(), namespace.clone()).await? {
+        for object in api.backend.list(resource.kind(), namespace.clone()).await? {
             if names_it(&object) {
                 let (namespace, name) = object.place();
                 let reference = ApiRef { kind: resource.kind(), namespace: namespace.into(), name: name.into() };
@@ -353,7 +353,7 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
 
 /// Orphans a dependent by removing its owner reference.
 async fn disown(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     (target, dependent): &(Target, Arc<Rendered>),
     owner: &Rendered,
@@ -362,12 +362,12 @@ async fn disown(
     if let Some(owners) = new["metadata"]["ownerReferences"].as_array_mut() {
         owners.retain(|reference| reference["uid"] != owner.value["metadata"]["uid"]);
     }
-    overwrite(shell, asked, target, dependent, new).await.map(drop)
+    overwrite(api, asked, target, dependent, new).await.map(drop)
 }
 
 /// Updates an object on behalf of a request that is about something else.
 pub(super) async fn overwrite(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -385,12 +385,12 @@ pub(super) async fn overwrite(
         managed_fields: None,
         replaced: checked.replaced,
     };
-    update(shell, asked, target, current, prepared, Change::default()).await
+    update(api, asked, target, current, prepared, Change::default()).await
 }
 
 /// Checks that a deletion is allowed, and returns the heads on which it is conditional.
 fn allowed(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
@@ -421,15 +421,15 @@ fn allowed(
     }
     // For a write only other writes conflict. But a pod is deleted for its status, which must be the one that its client saw here.
     let version = options.resource_version.as_deref();
-    if version.and_then(|text| text.parse().ok()).is_some_and(|seen| shell.hub.has_changed_since(current, seen)) {
+    if version.and_then(|text| text.parse().ok()).is_some_and(|seen| api.hub.has_changed_since(current, seen)) {
         return Err(Status::conflict(resource, name));
     }
-    lock(shell, target, current, version)
+    lock(api, target, current, version)
 }
 
 /// An object with finalizers stays readable until the last of them is removed.
 async fn mark_deleted(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -442,36 +442,42 @@ async fn mark_deleted(
     let gets_less = options.grace_period_seconds.zip(has_s).is_some_and(|(seconds, has_s)| u64::from(seconds) < has_s);
     if !metadata["deletionTimestamp"].is_string() || gets_less {
         edits.extend(grace::of_pod(given_s(target, current, options), now_ms()));
-        edits.extend(pod::eviction(current, options, shell.backend.features().await?));
+        edits.extend(pod::eviction(current, options, api.backend.features().await?));
     }
     if metadata["finalizers"] != json!(finalizers) {
         edits.push(set_finalizers(&finalizers));
     }
     if edits.is_empty() {
-        return Ok(object_answer(shell, target.resource, StatusCode::OK, current));
+        return Ok(object_answer(api, target.resource, StatusCode::OK, current));
     }
     let marked = || crate::write::preview::marked(current, &finalizers, given_s(target, current, options));
     if options.dry_run {
         let mut marked = marked();
-        if let Some((_, authored)) = shell.backend.authored(target.object.clone()).await? {
+        if let Some((_, authored)) = api.backend.authored(target.object.clone()).await? {
             let write = (&edits[..], Operation::Update);
             crate::write::preview::set_managers(asked, target.resource, marked.value.make_mut(), authored, write);
         }
-        return Ok(object_answer(shell, target.resource, StatusCode::OK, &marked));
+        return Ok(object_answer(api, target.resource, StatusCode::OK, &marked));
     }
-    let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
-    let after = shell.backend.authored(target.object.clone()).await?;
+    let reply = send(api, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
+    let after = api.backend.authored(target.object.clone()).await?;
     let after = after.map(|(after, authored)| read::with_managed_fields(target.resource, &after, &authored));
     // The leader may have finished the deletion already.
-    let mut answer = object_answer(shell, target.resource, StatusCode::OK, &after.unwrap_or_else(marked));
+    let mut answer = object_answer(api, target.resource, StatusCode::OK, &after.unwrap_or_else(marked));
     add_warnings(answer.headers_mut(), &reply.warnings);
     Ok(answer)
 }
 
 /// The response to a deletion: the deleted object or a status.
-fn deleted(shell: &Shell, target: &Target, current: &Rendered, options: &DeleteOptions, warnings: &[String]) -> Answer {
+fn deleted(
+    api: &ApiState,
+    target: &Target,
+    current: &Rendered,
+    options: &DeleteOptions,
+    warnings: &[String],
+) -> Answer {
     let mut answer = if target.resource.returns_deleted_object() {
-        object_answer(shell, target.resource, StatusCode::OK, &at_its_end(target, current, options))
+        object_answer(api, target.resource, StatusCode::OK, &at_its_end(target, current, options))
     } else {
         status_answer(StatusCode::OK, &status::deleted(target.resource, target.name(), uid_of(current)))
     };

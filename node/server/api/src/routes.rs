@@ -16,7 +16,7 @@ use super::backend::ApiRef;
 use super::hub::Client;
 use super::paths::{self, Route};
 use super::read::{self, Shown};
-use super::shell::{Call, Shell};
+use super::state::{ApiState, Call};
 use super::table::Reply;
 use super::{access, custom, documents, ephemeral, evict, logs, remove, scale, status, streams, usage, write};
 
@@ -69,36 +69,36 @@ impl Target {
 ///
 /// # Errors
 /// When the path leads nowhere, the method is not one for it, or the verb failed.
-pub(crate) fn serve(shell: &Arc<Shell>, call: Call) -> Reply<'_> {
+pub(crate) fn serve(api: &Arc<ApiState>, call: Call) -> Reply<'_> {
     Box::pin(async move {
         let client = Client::of(&call);
         // Only a write is told who has what it asks for.
         let reader = (!reads(&call) && !call.caller.user.is_master()).then(|| call.caller.user.clone());
-        let mut outcome = dispatch(shell, call).await;
+        let mut outcome = dispatch(api, call).await;
         if let Some(user) = reader {
-            access::visible::hide_others(shell, &user, &mut outcome).await?;
+            access::visible::hide_others(api, &user, &mut outcome).await?;
         }
         let answer = outcome?;
         if let Some(read::Written(version)) = answer.extensions().get() {
-            shell.hub.note_given(client, *version);
+            api.hub.note_given(client, *version);
         }
         Ok(answer)
     })
 }
 
-async fn dispatch(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
+async fn dispatch(api: &Arc<ApiState>, call: Call) -> Result<Answer, Status> {
     if let Some((node, page)) = usage::kubelet::route(call.path()).filter(|_| reads(&call)) {
-        return usage::kubelet::serve(shell, &call, node, page).await;
+        return usage::kubelet::serve(api, &call, node, page).await;
     }
     let query = Query::parse(call.uri.query())?;
     let accept = call.header(header::ACCEPT.as_str()).unwrap_or_default();
     let parts = paths::parts(call.path())?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     if documents::is_its(&parts) {
-        access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
-        return if reads(&call) { documents::serve(shell, &parts, accept).await } else { Err(not_allowed(&call)) };
+        access::permit(api, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
+        return if reads(&call) { documents::serve(api, &parts, accept).await } else { Err(not_allowed(&call)) };
     }
-    if let Some(answer) = custom::serve(shell, &call, &parts).await? {
+    if let Some(answer) = custom::serve(api, &call, &parts).await? {
         return Ok(answer);
     }
     let route = paths::parse_parts(&parts, accept)?;
@@ -109,22 +109,22 @@ async fn dispatch(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
         _ => Ok(FieldSelector::default()),
     };
     let asked = ApiRequest { call: &call, query, accept, fields };
-    access::permit_route(shell, &asked, &route).await?;
+    access::permit_route(api, &asked, &route).await?;
     match route {
         Route::Document(content_type, text) if reads(&call) => Ok(bytes_answer(StatusCode::OK, &content_type, text)),
         Route::Review { resource, namespace } if call.method == Method::POST => {
             read::accepts_object(&asked)?;
             let body = body::decode(asked.content_type(), &call.body)?;
-            let answer = answer_review(shell, &call, resource, namespace.as_deref().unwrap_or_default(), body).await?;
+            let answer = answer_review(api, &call, resource, namespace.as_deref().unwrap_or_default(), body).await?;
             Ok(json_answer(StatusCode::CREATED, &answer))
         }
-        Route::Collection { resource, namespace } => collection(shell, &asked, resource, namespace).await,
+        Route::Collection { resource, namespace } => collection(api, &asked, resource, namespace).await,
         Route::Object { resource, namespace, name, part } => {
             let object = ApiRef { kind: resource.kind(), namespace, name };
             let target = Target { resource, object };
             match part {
-                None => object_verb(shell, &asked, &target).await,
-                Some(part) => part_verb(shell, &asked, &target, part).await,
+                None => object_verb(api, &asked, &target).await,
+                Some(part) => part_verb(api, &asked, &target, part).await,
             }
         }
         Route::Document(..) | Route::Review { .. } => Err(not_allowed(&call)),
@@ -132,84 +132,84 @@ async fn dispatch(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
 }
 
 async fn answer_review(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     call: &Call,
     resource: &'static Resource,
     namespace: &str,
     body: Value,
 ) -> Result<Value, Status> {
     if *resource == TOKEN_REVIEWS {
-        return access::tokens::review(shell, body).await;
+        return access::tokens::review(api, body).await;
     }
-    let known = shell.known.now(&*shell.backend).await?;
+    let known = api.known.now(&*api.backend).await?;
     review::answer(resource, body, namespace, &call.caller.user, &known.policy)
 }
 
 async fn collection(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
     match asked.call.method {
-        _ if reads(asked.call) && MEASURED.contains(&resource) => usage::list(shell, asked, resource, namespace).await,
+        _ if reads(asked.call) && MEASURED.contains(&resource) => usage::list(api, asked, resource, namespace).await,
         _ if MEASURED.contains(&resource) => Err(not_allowed(asked.call)),
         _ if reads(asked.call) && asked.query.flag("watch")? => {
-            read::watch(shell, asked, Shown::BuiltIn(resource), namespace).await
+            read::watch(api, asked, Shown::BuiltIn(resource), namespace).await
         }
-        _ if logs::gone::is_asked(asked.call, resource) => logs::gone::list(shell, asked, namespace).await,
-        _ if reads(asked.call) => read::list(shell, asked, Shown::BuiltIn(resource), namespace).await,
-        Method::POST => read::in_asked_form(asked, write::create(shell, asked, resource, namespace).await?).await,
-        Method::DELETE => remove::collection(shell, asked, resource, namespace).await,
+        _ if logs::gone::is_asked(asked.call, resource) => logs::gone::list(api, asked, namespace).await,
+        _ if reads(asked.call) => read::list(api, asked, Shown::BuiltIn(resource), namespace).await,
+        Method::POST => read::in_asked_form(asked, write::create(api, asked, resource, namespace).await?).await,
+        Method::DELETE => remove::collection(api, asked, resource, namespace).await,
         _ => Err(not_allowed(asked.call)),
     }
 }
 
-async fn object_verb(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+async fn object_verb(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     match asked.call.method {
-        _ if reads(asked.call) && MEASURED.contains(&target.resource) => usage::get(shell, asked, target).await,
+        _ if reads(asked.call) && MEASURED.contains(&target.resource) => usage::get(api, asked, target).await,
         _ if MEASURED.contains(&target.resource) => Err(not_allowed(asked.call)),
-        _ if logs::gone::is_asked(asked.call, target.resource) => logs::gone::get(shell, asked, target).await,
-        _ if reads(asked.call) => read::get(shell, asked, target).await,
-        Method::PUT => read::in_asked_form(asked, write::replace(shell, asked, target).await?).await,
-        Method::PATCH => read::in_asked_form(asked, write::patch(shell, asked, target).await?).await,
-        Method::DELETE => read::in_asked_form(asked, remove::one(shell, asked, target).await?).await,
+        _ if logs::gone::is_asked(asked.call, target.resource) => logs::gone::get(api, asked, target).await,
+        _ if reads(asked.call) => read::get(api, asked, target).await,
+        Method::PUT => read::in_asked_form(asked, write::replace(api, asked, target).await?).await,
+        Method::PATCH => read::in_asked_form(asked, write::patch(api, asked, target).await?).await,
+        Method::DELETE => read::in_asked_form(asked, remove::one(api, asked, target).await?).await,
         _ => Err(not_allowed(asked.call)),
     }
 }
 
 async fn part_verb(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     part: Subresource,
 ) -> Result<Answer, Status> {
     match (part, &asked.call.method) {
-        (Subresource::Status | Subresource::Approval, _) if reads(asked.call) => read::get(shell, asked, target).await,
+        (Subresource::Status | Subresource::Approval, _) if reads(asked.call) => read::get(api, asked, target).await,
         (Subresource::Status | Subresource::Approval, &Method::PUT | &Method::PATCH) => {
-            read::in_asked_form(asked, status::write(shell, asked, target).await?).await
+            read::in_asked_form(asked, status::write(api, asked, target).await?).await
         }
-        (Subresource::Finalize, &Method::PUT) => write::finalize(shell, asked, target).await,
-        (Subresource::Scale, _) if reads(asked.call) => scale::get(shell, target).await,
-        (Subresource::Scale, &Method::PUT) => scale::replace(shell, asked, target).await,
-        (Subresource::Scale, &Method::PATCH) => scale::patch(shell, asked, target).await,
+        (Subresource::Finalize, &Method::PUT) => write::finalize(api, asked, target).await,
+        (Subresource::Scale, _) if reads(asked.call) => scale::get(api, target).await,
+        (Subresource::Scale, &Method::PUT) => scale::replace(api, asked, target).await,
+        (Subresource::Scale, &Method::PATCH) => scale::patch(api, asked, target).await,
         (Subresource::Log, &Method::GET) if logs::gone::is_asked(asked.call, target.resource) => {
-            logs::gone::log(shell, asked, target).await
+            logs::gone::log(api, asked, target).await
         }
         (Subresource::Log, &Method::GET) => {
-            let pod = read::object(shell, target).await?;
-            logs::serve(shell, asked.call, &pod.value, &asked.query).await
+            let pod = read::object(api, target).await?;
+            logs::serve(api, asked.call, &pod.value, &asked.query).await
         }
         (Subresource::Attach | Subresource::Exec | Subresource::PortForward, &Method::GET | &Method::POST) => {
-            let pod = read::object(shell, target).await?;
-            streams::serve(shell, asked, &pod, part).await
+            let pod = read::object(api, target).await?;
+            streams::serve(api, asked, &pod, part).await
         }
-        (Subresource::EphemeralContainers, _) if reads(asked.call) => read::get(shell, asked, target).await,
+        (Subresource::EphemeralContainers, _) if reads(asked.call) => read::get(api, asked, target).await,
         (Subresource::EphemeralContainers, &Method::PUT | &Method::PATCH) => {
-            ephemeral::change(shell, asked, target).await
+            ephemeral::change(api, asked, target).await
         }
-        (Subresource::Token, &Method::POST) => access::tokens::create(shell, asked, target).await,
-        (Subresource::Eviction, &Method::POST) => evict::evict(shell, asked, target).await,
+        (Subresource::Token, &Method::POST) => access::tokens::create(api, asked, target).await,
+        (Subresource::Eviction, &Method::POST) => evict::evict(api, asked, target).await,
         _ => Err(not_allowed(asked.call)),
     }
 }

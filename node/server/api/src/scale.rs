@@ -19,7 +19,7 @@ use super::admit::built_in;
 use super::answer::{Answer, Versioned, add_warnings, json_answer};
 use super::backend::Rendered;
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::write::{Change, lock, update};
 use super::{apply, read};
 
@@ -27,59 +27,59 @@ use super::{apply, read};
 ///
 /// # Errors
 /// When the object does not exist or has no scale.
-pub async fn get(shell: &Shell, target: &Target) -> Result<Answer, Status> {
-    let current = read::object(shell, target).await?;
-    answer(shell, target, &current, &[])
+pub async fn get(api: &ApiState, target: &Target) -> Result<Answer, Status> {
+    let current = read::object(api, target).await?;
+    answer(api, target, &current, &[])
 }
 
 /// Answers a replace of a scale.
 ///
 /// # Errors
 /// When the number is not valid, or the object is not the one that the client saw.
-pub async fn replace(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn replace(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let scale = body::decode(asked.content_type(), &asked.call.body)?;
-    let current = read::object(shell, target).await?;
-    let lock = lock(shell, target, &current, scale["metadata"]["resourceVersion"].as_str())?;
-    set(shell, asked, target, &current, scale, lock).await
+    let current = read::object(api, target).await?;
+    let lock = lock(api, target, &current, scale["metadata"]["resourceVersion"].as_str())?;
+    set(api, asked, target, &current, scale, lock).await
 }
 
 /// Answers a patch of a scale.
 ///
 /// # Errors
 /// When the patch cannot be applied, or as [`replace`].
-pub async fn patch(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn patch(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     if is_apply(asked.content_type()) {
-        return applied(shell, asked, target).await;
+        return applied(api, asked, target).await;
     }
     only_for_apply(asked.query.iter())?;
     let patch = Patch::read(asked.content_type(), &asked.call.body)?;
-    let current = read::object(shell, target).await?;
+    let current = read::object(api, target).await?;
     let scale = scale_of(target.resource, &current.value)?;
-    let scale = Versioned { value: &scale, version: shell.hub.version_of(&current) }.to_value();
+    let scale = Versioned { value: &scale, version: api.hub.version_of(&current) }.to_value();
     let scale = patch.apply_to(&SCALE, &scale)?;
-    let lock = lock(shell, target, &current, patch.resource_version().as_deref())?;
-    set(shell, asked, target, &current, scale, lock).await
+    let lock = lock(api, target, &current, patch.resource_version().as_deref())?;
+    set(api, asked, target, &current, scale, lock).await
 }
 
 /// Answers an apply of a scale: the manager owns the replica count, in addition to its other applied fields.
-async fn applied(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+async fn applied(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?.of_part(Subresource::Scale);
     // Applying a scale never creates the object.
-    let current = read::object(shell, target).await?;
+    let current = read::object(api, target).await?;
     let mut body = applied_scale(target.resource, &current.value, &asked.call.body)?;
     let mut scale = scale_of(target.resource, &current.value)?;
     scale["spec"]["replicas"] = body["spec"]["replicas"].clone();
-    body["spec"]["replicas"] = admitted(shell, asked, target, &current, scale).await?["spec"]["replicas"].clone();
+    body["spec"]["replicas"] = admitted(api, asked, target, &current, scale).await?["spec"]["replicas"].clone();
     let (namespace, name) = (&*target.object.namespace, target.name());
     let applied = Applied::read(target.resource, namespace, name, body.to_string().as_bytes(), &options)?;
-    let written = apply::apply_read(shell, asked, target, &applied, &options).await?;
-    let current = read::object(shell, target).await?;
+    let written = apply::apply_read(api, asked, target, &applied, &options).await?;
+    let current = read::object(api, target).await?;
     let mut shown = (*current.value).clone();
     if options.write.dry_run {
         shown["spec"]["replicas"] = body["spec"]["replicas"].clone();
     }
     let current = Rendered { value: shown.into(), ..(*current).clone() };
-    let mut answer = answer(shell, target, &current, &[])?;
+    let mut answer = answer(api, target, &current, &[])?;
     for warning in written.headers().get_all(WARNING) {
         answer.headers_mut().append(WARNING, warning.clone());
     }
@@ -87,7 +87,7 @@ async fn applied(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) ->
 }
 
 async fn set(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -100,7 +100,7 @@ async fn set(
         // What is wrong otherwise is found again below.
         warnings = normalise(&SCALE, fields, options.field_validation).warnings;
     }
-    let scaled = admitted(shell, asked, target, current, scale).await?;
+    let scaled = admitted(api, asked, target, current, scale).await?;
     let checked = check_update(target.resource, &current.value, scaled, options.field_validation)?;
     let prepared = Prepared {
         name: target.name().to_owned(),
@@ -114,26 +114,26 @@ async fn set(
         replaced: checked.replaced,
     };
     let change = Change { if_heads: lock, ..Change::default() };
-    let after = update(shell, asked, target, current, prepared, change).await?;
-    answer(shell, target, &after.object, &after.warnings)
+    let after = update(api, asked, target, current, prepared, change).await?;
+    answer(api, target, &after.object, &after.warnings)
 }
 
 /// The object with the count of a Scale that has passed webhooks and policies.
 async fn admitted(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     mut scale: Value,
 ) -> Result<Value, Status> {
     let old = scale_of(target.resource, &current.value)?;
-    Box::pin(built_in::of_other_kind(shell, asked, target, &mut scale, &old)).await?;
+    Box::pin(built_in::of_other_kind(api, asked, target, &mut scale, &old)).await?;
     with_scale(target.resource, &current.value, scale)
 }
 
-fn answer(shell: &Shell, target: &Target, current: &Rendered, warnings: &[String]) -> Result<Answer, Status> {
+fn answer(api: &ApiState, target: &Target, current: &Rendered, warnings: &[String]) -> Result<Answer, Status> {
     let scale = scale_of(target.resource, &current.value)?;
-    let version = shell.hub.version_of(current);
+    let version = api.hub.version_of(current);
     let mut answer = json_answer(StatusCode::OK, &Versioned { value: &scale, version });
     add_warnings(answer.headers_mut(), warnings);
     Ok(answer)

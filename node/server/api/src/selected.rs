@@ -10,18 +10,18 @@ use skein_kube::status::{Problem, Status};
 
 use super::backend::{ApiRef, Rendered};
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// # Errors
 /// 422 when the workload of a pod would not select it any more.
-pub(super) async fn check(shell: &Arc<Shell>, target: &Target, pod: &Rendered, new: &Value) -> Result<(), Status> {
+pub(super) async fn check(api: &Arc<ApiState>, target: &Target, pod: &Rendered, new: &Value) -> Result<(), Status> {
     let mut owners = pod.value["metadata"]["ownerReferences"].as_array().into_iter().flatten();
     let owner = owners.find(|owner| owner["controller"] == true);
     let Some((resource, name)) = owner.and_then(|owner| Some((named_by(owner)?, owner["name"].as_str()?))) else {
         return Ok(());
     };
     let workload = ApiRef { kind: resource.kind(), namespace: target.object.namespace.clone(), name: name.into() };
-    let Some(workload) = shell.backend.get(workload).await? else { return Ok(()) };
+    let Some(workload) = api.backend.get(workload).await? else { return Ok(()) };
     let selects =
         selector_of(resource, &workload.value).is_some_and(|selector| selector.matches(&new["metadata"]["labels"]));
     if selects {

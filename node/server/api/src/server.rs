@@ -31,7 +31,7 @@ use tokio_util::task::TaskTracker;
 
 use super::audit::Audit;
 use super::proxy::aggregated;
-use super::shell::{Origin, Shell, now_ms};
+use super::state::{ApiState, Origin, now_ms};
 use super::table::Table;
 use super::unread::{UNREAD_LIMIT, WriteTimeout};
 use super::{custom, events, services, token_secrets};
@@ -109,7 +109,7 @@ pub struct Server {
     socket: PathBuf,
     stop: CancellationToken,
     tasks: TaskTracker,
-    shell: Arc<Shell>,
+    api: Arc<ApiState>,
     /// The features in it hold the shell, which so cannot own it.
     _table: Arc<Table>,
 }
@@ -119,32 +119,32 @@ pub struct Server {
 /// # Errors
 /// When either cannot be opened; then neither is.
 pub fn listen(
-    shell: Arc<Shell>,
+    api_state: Arc<ApiState>,
     table: Table,
     api: SocketAddr,
     data_dir: &Path,
 ) -> BoxFuture<'_, Result<Server, ListenError>> {
     Box::pin(async move {
-        let tls = Arc::new(Tls::of(shell.identity.clone())?);
+        let tls = Arc::new(Tls::of(api_state.identity.clone())?);
         let refused = |source| ListenError::Address { address: api, source };
         let tcp = bind_tcp(api).map_err(refused)?;
         let address = tcp.local_addr().map_err(refused)?;
         let socket = data_dir.join(SOCKET_FILE);
         let unix = bind_socket(&socket).await?;
-        let audit = Audit::start(data_dir, shell.metrics.clone());
+        let audit = Audit::start(data_dir, api_state.metrics.clone());
         let audit = audit.map_err(|source| ListenError::Audit { dir: data_dir.to_owned(), source })?;
         // A shell that is already listening keeps its log.
-        let _ = shell.audit.set(audit);
+        let _ = api_state.audit.set(audit);
         let table = Arc::new(table);
-        shell.set_table(&table);
-        let (stop, tasks) = (shell.stop.clone(), TaskTracker::new());
-        tasks.spawn(accept_tls(tcp, tls, shell.clone(), tasks.clone()));
-        tasks.spawn(accept_unix(unix, shell.clone(), tasks.clone()));
-        tasks.spawn(feed(shell.clone()));
-        tasks.spawn(shell.stop.clone().run_until_cancelled_owned(follow(shell.clone())));
-        tasks.spawn(shell.stop.clone().run_until_cancelled_owned(custom::settle::run(shell.clone())));
+        api_state.set_table(&table);
+        let (stop, tasks) = (api_state.stop.clone(), TaskTracker::new());
+        tasks.spawn(accept_tls(tcp, tls, api_state.clone(), tasks.clone()));
+        tasks.spawn(accept_unix(unix, api_state.clone(), tasks.clone()));
+        tasks.spawn(feed(api_state.clone()));
+        tasks.spawn(api_state.stop.clone().run_until_cancelled_owned(follow(api_state.clone())));
+        tasks.spawn(api_state.stop.clone().run_until_cancelled_owned(custom::settle::run(api_state.clone())));
         tasks.close();
-        Ok(Server { address, socket, stop, tasks, shell, _table: table })
+        Ok(Server { address, socket, stop, tasks, api: api_state, _table: table })
     })
 }
 
@@ -159,13 +159,13 @@ impl Server {
     /// socket.
     pub async fn shutdown(self) {
         self.stop.cancel();
-        self.shell.hub.close();
-        self.shell.session_tasks.close();
-        let all = async { tokio::join!(self.tasks.wait(), self.shell.session_tasks.wait()) };
+        self.api.hub.close();
+        self.api.session_tasks.close();
+        let all = async { tokio::join!(self.tasks.wait(), self.api.session_tasks.wait()) };
         if tokio::time::timeout(STOP_LIMIT, all).await.is_err() {
             tracing::warn!("API requests were cut off: they did not end in {} s", STOP_LIMIT.as_secs());
         }
-        if let Some(audit) = self.shell.audit.get() {
+        if let Some(audit) = self.api.audit.get() {
             audit.flush().await;
         }
         let _ = std::fs::remove_file(&self.socket);
@@ -243,52 +243,52 @@ fn bind_privately(beside: &Path, path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Those that look at every change and seldom act. They share a task, so that a write wakes one and not each.
-async fn follow(shell: Arc<Shell>) {
+async fn follow(api: Arc<ApiState>) {
     let followers = [
-        services::name_in_certificate(shell.clone()).boxed(),
-        aggregated::follow(shell.clone()),
-        token_secrets::follow(shell.clone()),
-        super::admit::stored::follow(shell),
+        services::name_in_certificate(api.clone()).boxed(),
+        aggregated::follow(api.clone()),
+        token_secrets::follow(api.clone()),
+        super::admit::stored::follow(api),
     ];
     // The panic hook logs a defect in one, and the others go on.
     join_all(followers.map(|follower| AssertUnwindSafe(follower).catch_unwind())).await;
 }
 
 /// Background tasks: the watch log and the certificate's renewal.
-async fn feed(shell: Arc<Shell>) {
-    let changes = shell.backend.changes();
+async fn feed(api: Arc<ApiState>) {
+    let changes = api.backend.changes();
     let mut renew = tokio::time::interval_at(tokio::time::Instant::now() + RENEW_EVERY, RENEW_EVERY);
-    let mut changed = shell.backend.changes();
+    let mut changed = api.backend.changes();
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
-    let log = shell.hub.run(changes);
+    let log = api.hub.run(changes);
     tokio::pin!(log);
     loop {
         tokio::select! {
-            () = shell.stop.cancelled() => return,
+            () = api.stop.cancelled() => return,
             () = &mut log => return,
             _ = changed.recv() => {
-                shell.known.settle();
-                shell.extensions.settle();
-                shell.definitions.settle();
-                shell.verdicts.settle();
-                shell.namespaces.settle();
+                api.known.settle();
+                api.extensions.settle();
+                api.definitions.settle();
+                api.verdicts.settle();
+                api.namespaces.settle();
             }
             _ = sweep.tick() => {
-                shell.texts.sweep(std::time::Instant::now());
-                events::sweep(&shell, now_ms()).await;
+                api.texts.sweep(std::time::Instant::now());
+                events::sweep(&api, now_ms()).await;
             }
-            _ = renew.tick() => if let Err(error) = shell.identity.renew() {
+            _ = renew.tick() => if let Err(error) = api.identity.renew() {
                 tracing::warn!(%error, "the server certificate could not be renewed");
             },
         }
     }
 }
 
-async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tasks: TaskTracker) {
+async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, api: Arc<ApiState>, tasks: TaskTracker) {
     let limits = ConnectionLimits::new();
     loop {
         let accepted = tokio::select! {
-            () = shell.stop.cancelled() => return,
+            () = api.stop.cancelled() => return,
             accepted = listener.accept() => accepted,
         };
         let (stream, from) = match accepted {
@@ -301,19 +301,19 @@ async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tas
         };
         let address = from.ip().to_canonical();
         let is_own = || stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == address);
-        if shell.is_guarded.load(Ordering::Relaxed) && shell.homes.borrow().is_internet(address) && !is_own() {
+        if api.is_guarded.load(Ordering::Relaxed) && api.homes.borrow().is_internet(address) && !is_own() {
             // Under one name, since the internet has more addresses than a log has room.
-            shell.refuse(&"the internet", "guarded");
+            api.refuse(&"the internet", "guarded");
             continue;
         }
         let connection_permit = limits.enter(address);
-        let (shell, tls) = (shell.clone(), tls.clone());
+        let (api, tls) = (api.clone(), tls.clone());
         tasks.spawn(async move {
             tokio::select! {
-                () = serve_tls(stream, from, &tls, &connection_permit, &shell) => {}
+                () = serve_tls(stream, from, &tls, &connection_permit, &api) => {}
                 reason = connection_permit.evicted() => {
-                    shell.metrics.api_connections_refused.increment();
-                    shell.refuse(&address, reason);
+                    api.metrics.api_connections_refused.increment();
+                    api.refuse(&address, reason);
                 }
             }
         });
@@ -325,20 +325,19 @@ async fn serve_tls(
     from: SocketAddr,
     tls: &Tls,
     connection_permit: &Arc<ConnectionPermit>,
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
 ) {
-    match handshake(stream, &tls.acceptor(), shell).await {
+    match handshake(stream, &tls.acceptor(), api).await {
         Ok(Some(stream)) => {
             let shown = tls.shown(&stream);
-            serve_connection(stream, Origin::Network(from), shown, Some(connection_permit.clone()), shell.clone())
-                .await;
-            crate::attribution::end_connection(shell, from);
+            serve_connection(stream, Origin::Network(from), shown, Some(connection_permit.clone()), api.clone()).await;
+            crate::attribution::end_connection(api, from);
         }
         // Nothing was asked for.
         Ok(None) => {}
         Err(error) => {
-            shell.metrics.api_connections_refused.increment();
-            shell.refuse(&from.ip().to_canonical(), "tls-handshake");
+            api.metrics.api_connections_refused.increment();
+            api.refuse(&from.ip().to_canonical(), "tls-handshake");
             tracing::debug!(%from, %error, "a TLS handshake failed");
         }
     }
@@ -348,14 +347,14 @@ async fn serve_tls(
 async fn handshake(
     stream: TcpStream,
     tls: &TlsAcceptor,
-    shell: &Shell,
+    api: &ApiState,
 ) -> io::Result<Option<tokio_rustls::server::TlsStream<TcpStream>>> {
     let deadline = tokio::time::Instant::now() + HANDSHAKE_LIMIT;
     if let Ok(Ok(0) | Err(_)) = tokio::time::timeout_at(deadline, stream.peek(&mut [0])).await {
         return Ok(None);
     }
     let arrived_at = stream.local_addr()?.ip();
-    if let Err(error) = shell.identity.cover(arrived_at) {
+    if let Err(error) = api.identity.cover(arrived_at) {
         tracing::warn!(%error, %arrived_at, "the server certificate could not be made for this address");
     }
     stream.set_nodelay(true)?;
@@ -365,22 +364,22 @@ async fn handshake(
     }
 }
 
-async fn accept_unix(listener: UnixListener, shell: Arc<Shell>, tasks: TaskTracker) {
+async fn accept_unix(listener: UnixListener, api: Arc<ApiState>, tasks: TaskTracker) {
     let room = Arc::new(Semaphore::new(CONNECTIONS_LIMIT));
     loop {
         let accepted = tokio::select! {
-            () = shell.stop.cancelled() => return,
+            () = api.stop.cancelled() => return,
             accepted = listener.accept() => accepted,
         };
         match (accepted, room.clone().try_acquire_owned()) {
             (Ok((stream, _)), Ok(permit)) => {
-                let shell = shell.clone();
+                let api = api.clone();
                 tasks.spawn(async move {
                     let _permit = permit;
-                    serve_connection(stream, Origin::Socket, None, None, shell).await;
+                    serve_connection(stream, Origin::Socket, None, None, api).await;
                 });
             }
-            (Ok(_), Err(_)) => shell.metrics.api_connections_refused.increment(),
+            (Ok(_), Err(_)) => api.metrics.api_connections_refused.increment(),
             (Err(error), _) => {
                 tracing::warn!(%error, "a connection on the socket could not be accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -420,12 +419,12 @@ async fn serve_connection<S>(
     origin: Origin,
     certificate: Option<Arc<ClientCertificate>>,
     connection_permit: Option<Arc<ConnectionPermit>>,
-    shell: Arc<Shell>,
+    api: Arc<ApiState>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let _open = shell.metrics.api_connections.hold();
-    let stream = WriteTimeout::new(stream, UNREAD_LIMIT, shell.metrics.clone());
+    let _open = api.metrics.api_connections.hold();
+    let stream = WriteTimeout::new(stream, UNREAD_LIMIT, api.metrics.clone());
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_LIMIT).max_headers(HEADERS_LIMIT);
     builder.http1().max_buf_size(HEADER_BYTES_LIMIT);
@@ -433,14 +432,14 @@ async fn serve_connection<S>(
     builder.http2().max_header_list_size(u32::try_from(HEADER_BYTES_LIMIT).unwrap_or(u32::MAX));
     builder.http2().keep_alive_interval(PROBE_EVERY).keep_alive_timeout(PROBE_LIMIT);
     let service = service_fn(|request: Request<Incoming>| {
-        let (shell, certificate, connection_permit) = (shell.clone(), certificate.clone(), connection_permit.clone());
+        let (api, certificate, connection_permit) = (api.clone(), certificate.clone(), connection_permit.clone());
         async move {
             let mut request = request.map(Body::new);
             let busy = connection_permit.as_ref().map(|connection_permit| connection_permit.busy());
             if let Some(connection_permit) = connection_permit {
                 request.extensions_mut().insert(connection_permit);
             }
-            let answer: Response<Body> = shell.answer(origin, certificate.as_deref(), request).await;
+            let answer: Response<Body> = api.answer(origin, certificate.as_deref(), request).await;
             Ok::<_, std::convert::Infallible>(answer.map(|body| Holding { body, _held: busy }))
         }
     });
@@ -448,7 +447,7 @@ async fn serve_connection<S>(
     tokio::pin!(connection);
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        () = shell.stop.cancelled() => {
+        () = api.stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
             match tokio::time::timeout(STOP_LIMIT, connection).await {
                 Ok(result) => result,

@@ -15,7 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use super::backend::{ApiRef, Rendered, Stopped};
 use super::exposure;
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// Allocates a Service's cluster IP and node ports; `current` is its previous version. Other kinds are unchanged.
 /// Returns warnings, also those for an Ingress.
@@ -23,39 +23,39 @@ use super::shell::Shell;
 /// # Errors
 /// 422 when it cannot have what its author asks for; 403 or 409 for a Service in the place of the one that leads to the API.
 pub(super) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     current: Option<&Rendered>,
     new: &mut Value,
 ) -> Result<Vec<String>, Status> {
     exposure::check_settings(target, new)?;
-    super::too_early::check(shell, target, current.map(|current| &*current.value), new).await?;
-    let mut warnings = exposure::warnings(shell, target, new).await?;
+    super::too_early::check(api, target, current.map(|current| &*current.value), new).await?;
+    let mut warnings = exposure::warnings(api, target, new).await?;
     if *target.resource != SERVICES {
         return Ok(warnings);
     }
     if current.is_none() && target.object == api_service() {
-        return Err(match api_address(shell).await? {
+        return Err(match api_address(api).await? {
             Some(_) => Status::already_exists(&SERVICES, target.name()),
             None => Status::forbidden(&SERVICES, target.name(), "the Service of this name leads to the API"),
         });
     }
-    check_lan_name(shell, target, current, new).await?;
+    check_lan_name(api, target, current, new).await?;
     let before = current.map(|current| carry_over(current.value.load(), new));
-    let given = shell.backend.give_address(target.object.clone(), before, new.take()).await?;
+    let given = api.backend.give_address(target.object.clone(), before, new.take()).await?;
     *new = given.map_err(|refusals| {
         let problems: Vec<Problem> =
             refusals.iter().map(|refusal| Problem::invalid(&refusal.field, &refusal.value, &refusal.why)).collect();
         Status::invalid(SERVICES.group, SERVICES.kind_name, target.name(), &problems)
     })?;
-    warnings.extend(shell.backend.port_warnings(target.object.clone(), new.clone()).await?);
+    warnings.extend(api.backend.port_warnings(target.object.clone(), new.clone()).await?);
     let selects = |service: &Value| service["spec"]["selector"].as_object().is_some_and(|labels| !labels.is_empty());
     let selected = current.is_some_and(|current| selects(&current.value));
-    if !selects(new) || selected || api_address(shell).await?.is_none() {
+    if !selects(new) || selected || api_address(api).await?.is_none() {
         return Ok(warnings);
     }
     let written = ApiRef { kind: ENDPOINTS.kind(), ..target.object.clone() };
-    let written = shell.backend.get(written).await?.filter(|endpoints| endpoints.key.is_some());
+    let written = api.backend.get(written).await?.filter(|endpoints| endpoints.key.is_some());
     warnings.extend(written.map(|_| {
         let (name, namespace) = (target.name(), &target.object.namespace);
         format!(
@@ -84,15 +84,20 @@ fn carry_over(mut before: Arc<Value>, new: &mut Value) -> Arc<Value> {
 
 /// Rejects a LAN name that another Service or a node has, unless this Service already requested it: the requests were
 /// then concurrent, and a fixed order picks the winner.
-async fn check_lan_name(shell: &Shell, target: &Target, current: Option<&Rendered>, new: &Value) -> Result<(), Status> {
+async fn check_lan_name(
+    api: &ApiState,
+    target: &Target,
+    current: Option<&Rendered>,
+    new: &Value,
+) -> Result<(), Status> {
     let asked_before = current.and_then(|current| lan_name_of(&current.value));
     let Some(name) = lan_name_of(new).filter(|name| asked_before != Some(*name)) else { return Ok(()) };
     let is_other = |shown: &Value| {
         let metadata = &shown["metadata"];
         metadata["name"] != target.name() || metadata["namespace"] != *target.object.namespace
     };
-    let services = shell.backend.list(SERVICES.kind(), None).await?;
-    let nodes = shell.backend.list(NODES.kind(), None).await?;
+    let services = api.backend.list(SERVICES.kind(), None).await?;
+    let nodes = api.backend.list(NODES.kind(), None).await?;
     let why = if services.iter().any(|other| lan_name_of(&other.value) == Some(name) && is_other(&other.value)) {
         "another Service has this name; choose one that is free"
     } else if nodes.iter().any(|node| node.value["metadata"]["name"] == name) {
@@ -109,21 +114,21 @@ async fn check_lan_name(shell: &Shell, target: &Target, current: Option<&Rendere
 ///
 /// # Errors
 /// When the node stops.
-pub(super) async fn without_network(shell: &Shell, resource: &Resource) -> Result<Option<String>, Stopped> {
+pub(super) async fn without_network(api: &ApiState, resource: &Resource) -> Result<Option<String>, Stopped> {
     let Some(warning) = effect::warning_without_network(resource) else { return Ok(None) };
-    let is_missing = api_address(shell).await?.is_none() && !shell.backend.expects_network().await?;
+    let is_missing = api_address(api).await?.is_none() && !api.backend.expects_network().await?;
     Ok(is_missing.then_some(warning))
 }
 
 /// Has the server's certificate name the address at which pods reach the API, as soon as the cluster has one. Ends with the node.
-pub(super) async fn name_in_certificate(shell: Arc<Shell>) {
-    let (mut changes, service) = (shell.backend.changes(), api_service());
+pub(super) async fn name_in_certificate(api: Arc<ApiState>) {
+    let (mut changes, service) = (api.backend.changes(), api_service());
     loop {
-        match api_address(&shell).await {
+        match api_address(&api).await {
             Err(Stopped) => return,
             Ok(None) => {}
             Ok(Some(address)) => {
-                if let Err(error) = shell.identity.serve_at(address) {
+                if let Err(error) = api.identity.serve_at(address) {
                     tracing::warn!(%error, %address, "the server certificate could not be made for the address at which pods reach the API");
                 }
             }
@@ -145,7 +150,7 @@ fn api_service() -> ApiRef {
 }
 
 /// Its address. `None`: the cluster has no pod network.
-async fn api_address(shell: &Shell) -> Result<Option<IpAddr>, Stopped> {
-    let service = shell.backend.get(api_service()).await?;
+async fn api_address(api: &ApiState) -> Result<Option<IpAddr>, Stopped> {
+    let service = api.backend.get(api_service()).await?;
     Ok(service.and_then(|service| service.value["spec"]["clusterIP"].as_str()?.parse().ok()))
 }

@@ -10,7 +10,7 @@ use skein_values::engine::{self, EngineOptions};
 
 use super::backend::{ApiRef, Rendered};
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// Whether a container of a pod has such options. Validation has refused those that cannot be read.
 fn has(pod: &Rendered, is_meant: impl Fn(&EngineOptions) -> bool) -> bool {
@@ -24,11 +24,11 @@ fn values(list: &[Arc<Rendered>]) -> impl Iterator<Item = &Value> {
 
 /// # Errors
 /// When the daemon stops.
-pub(super) async fn warning(shell: &Shell, target: &Target, new: &Value) -> Result<Option<String>, Status> {
+pub(super) async fn warning(api: &ApiState, target: &Target, new: &Value) -> Result<Option<String>, Status> {
     if *target.resource != ROLE_BINDINGS {
         return Ok(None);
     }
-    let (backend, name) = (&shell.backend, &target.object.namespace);
+    let (backend, name) = (&api.backend, &target.object.namespace);
     let is_reader = |options: &EngineOptions| options.cluster_socket.is_some();
     let is_concerned =
         |options: &EngineOptions| is_reader(options) || options.labels.keys().any(|key| key.starts_with("traefik."));

@@ -27,7 +27,7 @@ use super::backend::{Authored, Rendered};
 use super::read::{self, object_answer};
 use super::remove;
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 use super::write::{RACES_LIMIT, edits, lock, send, until_shown_again, wait_to_see};
 
 mod signing;
@@ -36,30 +36,30 @@ mod signing;
 ///
 /// # Errors
 /// When it is not valid, the object does not exist, or is not the one that the client saw.
-pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn write(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     for race in 1.. {
-        let (current, authored) = read::managed(shell, target).await?;
-        let old = Versioned { value: &current.value, version: shell.hub.version_of(&current) }.to_value();
+        let (current, authored) = read::managed(api, target).await?;
+        let old = Versioned { value: &current.value, version: api.hub.version_of(&current) }.to_value();
         let mut written = written(asked, target, &old)?;
         let version = written.resource_version.as_deref();
-        if race == 1 && wait_to_see(shell, &target.object, &current, version).await? {
+        if race == 1 && wait_to_see(api, &target.object, &current, version).await? {
             continue;
         }
-        let named = lock(shell, target, &current, version)?;
-        Box::pin(built_in::field(shell, asked, target, &current, (&["status"][..], &mut written.status))).await?;
+        let named = lock(api, target, &current, version)?;
+        Box::pin(built_in::field(api, asked, target, &current, (&["status"][..], &mut written.status))).await?;
         if is_declared_failed(&current, &written.status) {
             let options = DeleteOptions { dry_run: asked.write_options()?.dry_run, ..DeleteOptions::default() };
-            return Box::pin(remove::remove(shell, asked, target, &current, &options)).await;
+            return Box::pin(remove::remove(api, asked, target, &current, &options)).await;
         }
-        if signing::admit(shell, asked, target, &current.value, &mut written.status).await? {
+        if signing::admit(api, asked, target, &current.value, &mut written.status).await? {
             // It was checked against this version, and pruning could take back a decision.
             (written.depends_on_old, written.applied) = (true, None);
         }
         let retries = written.depends_on_old && named.is_none() && race < RACES_LIMIT;
         let if_heads = if written.depends_on_old { Some(current.heads.clone()) } else { named };
-        match keep(shell, asked, target, (&current, &authored), written, if_heads).await {
+        match keep(api, asked, target, (&current, &authored), written, if_heads).await {
             Err(status) if status.reason == "Conflict" && retries => {
-                until_shown_again(shell, &target.object, Some(&current.heads)).await?;
+                until_shown_again(api, &target.object, Some(&current.heads)).await?;
             }
             other => return other,
         }
@@ -90,7 +90,7 @@ fn written(asked: &ApiRequest<'_>, target: &Target, old: &Value) -> Result<Writt
 
 /// Keeps a status, and answers with the object as it is then.
 async fn keep(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     (current, authored): (&Rendered, &Authored),
@@ -109,7 +109,7 @@ async fn keep(
     let (old, new) = (stored(&current.value["status"]), stored(&status));
     let has_resources = is_node && old != new;
     if has_resources {
-        check_resources(shell, target, &new).await?;
+        check_resources(api, target, &new).await?;
     }
     if target.resource.kind_name == "Pod" && current.value["spec"]["readinessGates"][0].is_object() {
         let options = asked.write_options()?;
@@ -120,9 +120,9 @@ async fn keep(
         } else if let Some(key) = current.key.clone().filter(|_| !changes.conditions.is_empty()) {
             let uid = current.value["metadata"]["uid"].as_str().unwrap_or_default();
             let edits = readiness::edits(&authored.leaves, uid, &changes.conditions);
-            let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
+            let reply = send(api, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
             warnings.extend(reply.warnings);
-            after = read::managed(shell, target).await?.0;
+            after = read::managed(api, target).await?.0;
         } else if current.key.is_none() {
             warnings.push("status: the pod is being stopped; writing its status has no effect".to_owned());
         }
@@ -135,24 +135,24 @@ async fn keep(
         after.value = value.into();
     } else {
         let key = current.key.clone().ok_or_else(|| Status::not_found(target.resource, target.name()))?;
-        let mut edits = edits(shell, target, Some(key.clone()), target.resource.kind(), old, new).await?;
+        let mut edits = edits(api, target, Some(key.clone()), target.resource.kind(), old, new).await?;
         // Fields derived for every object of the kind are not stored, so they cannot be unset.
         edits.retain(|edit| edit.value.is_some() || authored.leaves.contains_key(&edit.path));
         edits.extend(notes);
         if !edits.is_empty() {
-            let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
+            let reply = send(api, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
             warnings.extend(reply.warnings);
-            after = read::managed(shell, target).await?.0;
+            after = read::managed(api, target).await?.0;
         }
         if let Some(annotations) = annotations.filter(|_| !is_node) {
             let mut new = (*after.value).clone();
             new["metadata"]["annotations"] = annotations;
-            let annotated = Box::pin(remove::overwrite(shell, asked, target, &after, new)).await?;
+            let annotated = Box::pin(remove::overwrite(api, asked, target, &after, new)).await?;
             warnings.extend(annotated.warnings);
             after = annotated.object;
         }
     }
-    let mut answer = object_answer(shell, target.resource, StatusCode::OK, &after);
+    let mut answer = object_answer(api, target.resource, StatusCode::OK, &after);
     add_warnings(answer.headers_mut(), &warnings);
     Ok(answer)
 }
@@ -164,9 +164,9 @@ fn written_resources(status: &Value) -> Value {
     if all.is_empty() { json!({}) } else { json!({"status": {"capacity": all}}) }
 }
 
-async fn check_resources(shell: &Shell, target: &Target, stored: &Value) -> Result<(), Status> {
+async fn check_resources(api: &ApiState, target: &Target, stored: &Value) -> Result<(), Status> {
     let mut problems = Vec::new();
-    if !shell.backend.features().await?.has(Feature::Devices) {
+    if !api.backend.features().await?.has(Feature::Devices) {
         problems.push(Problem::forbidden("status.capacity", "extended resources need all nodes upgraded"));
     }
     for (name, amount) in stored["status"]["capacity"].as_object().into_iter().flatten() {

@@ -28,7 +28,7 @@ use super::answer::{Answer, too_many};
 use super::backend::{ApiRef, Backend, Rendered};
 use super::logs;
 use super::routes::ApiRequest;
-use super::shell::{Call, Shell};
+use super::state::{ApiState, Call};
 use super::stream_kind::StreamKind;
 use crate::sessions::forward::{self, PORTS_LIMIT, Target};
 use crate::sessions::request::{self, SessionRequest, Wanted};
@@ -60,23 +60,23 @@ const FORWARD_SOCKETS: [&str; 4] =
 /// When no upgrade is asked for, or to what is not spoken here; when the container is not named or does not run; when its
 /// node cannot be reached, or too many sessions are open.
 pub async fn serve(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     pod: &Rendered,
     part: Subresource,
 ) -> Result<Answer, Status> {
-    Box::pin(admit(shell, asked, &pod.value, part)).await?;
+    Box::pin(admit(api, asked, &pod.value, part)).await?;
     let forwards = part == Subresource::PortForward;
     let (sockets, streams): (&[&'static str], _) =
         if forwards { (&FORWARD_SOCKETS, FORWARD_STREAMS) } else { (&channels::PROTOCOLS, TERMINAL_STREAMS) };
     let upgrade = Upgrade::agree(asked.call, sockets, streams).await?;
     let request = session_request(&pod.value, &asked.query, part)?;
-    permit_extras(shell, asked, &pod.value, &request.wanted).await?;
+    permit_extras(api, asked, &pod.value, &request.wanted).await?;
     let busy = |_| too_many("too many sessions are open through this peer; try again later, or ask another one", 1);
-    let permit = shell.sessions.clone().try_acquire_owned().map_err(busy)?;
+    let permit = api.sessions.clone().try_acquire_owned().map_err(busy)?;
     let node = pod.value["spec"]["nodeName"].as_str().unwrap_or_default();
-    let node = logs::node_id(shell, node, &pod.value).await?;
-    let nodes = Peers(shell.backend.clone());
+    let node = logs::node_id(api, node, &pod.value).await?;
+    let nodes = Peers(api.backend.clone());
     let client = if forwards {
         let target = Arc::new(Target { nodes: Box::new(nodes), node, pod: request });
         // Inside SPDY each connection names its port.
@@ -86,7 +86,7 @@ pub async fn serve(
         let expected = expected(&request.wanted, asked.query.flag("tty")?);
         Client::Terminal(session::open(&nodes, node, &request).await.map_err(|error| refusal(&error))?, expected)
     };
-    Ok(upgrade.begin(shell, asked.call, client, permit))
+    Ok(upgrade.begin(api, asked.call, client, permit))
 }
 
 /// Reaches the nodes of pods through the backend.
@@ -115,7 +115,7 @@ fn refusal(error: &OpenError) -> Status {
 }
 
 /// Shows the session's options to webhooks and policies.
-async fn admit(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, part: Subresource) -> Result<(), Status> {
+async fn admit(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, part: Subresource) -> Result<(), Status> {
     let query = &asked.query;
     let mut options = json!({"kind": "PodPortForwardOptions"});
     if part != Subresource::PortForward {
@@ -130,14 +130,14 @@ async fn admit(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, part: Subreso
     }
     let [namespace, name] = ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""));
     let object = ApiRef { kind: PODS.kind(), namespace: namespace.into(), name: name.into() };
-    built_in::connection(shell, asked.call, &super::routes::Target { resource: &PODS, object }, options).await
+    built_in::connection(api, asked.call, &super::routes::Target { resource: &PODS, object }, options).await
 }
 
 /// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.
-async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wanted: &Wanted) -> Result<(), Status> {
+async fn permit_extras(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, wanted: &Wanted) -> Result<(), Status> {
     let user = match wanted {
         Wanted::ExecWith { options, .. }
-            if options.builtin && !shell.backend.features().await?.has(Feature::BuiltinCommands) =>
+            if options.builtin && !api.backend.features().await?.has(Feature::BuiltinCommands) =>
         {
             return Err(Status::bad_request("builtin needs all nodes upgraded; skein peers shows their versions"));
         }
@@ -147,7 +147,7 @@ async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wante
         Wanted::Held { .. } => None,
         _ => return Ok(()),
     };
-    if !shell.backend.features().await?.has(Feature::ExecOptions) {
+    if !api.backend.features().await?.has(Feature::ExecOptions) {
         let why = "user, workdir, env, detach and held need all nodes upgraded; skein peers shows their versions";
         return Err(Status::bad_request(why));
     }
@@ -155,8 +155,8 @@ async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wante
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or("default");
     let creates =
         Action::Resource { verb: "create", group: "", resource: "pods", subresource: "", namespace, name: "" };
-    super::access::permit(shell, &asked.call.caller.user, &creates).await?;
-    super::admit::pods::admit_user(shell, namespace, super::dial::text(&pod["metadata"]["name"]), user).await
+    super::access::permit(api, &asked.call.caller.user, &creates).await?;
+    super::admit::pods::admit_user(api, namespace, super::dial::text(&pod["metadata"]["name"]), user).await
 }
 
 /// The protocol that a client's connection upgrades to.
@@ -201,10 +201,10 @@ impl Upgrade {
     }
 
     /// Returns the upgrade response and serves the session in a separate task.
-    fn begin(self, shell: &Arc<Shell>, call: &Call, client: Client, permit: OwnedSemaphorePermit) -> Answer {
+    fn begin(self, api: &Arc<ApiState>, call: &Call, client: Client, permit: OwnedSemaphorePermit) -> Answer {
         let is_spdy = self.is_spdy();
-        let (stop, tasks) = (shell.stop.child_token(), shell.session_tasks.clone());
-        let over = call.credential.clone().over(shell.clone());
+        let (stop, tasks) = (api.stop.child_token(), api.session_tasks.clone());
+        let over = call.credential.clone().over(api.clone());
         match self {
             Upgrade::WebSocket(upgrade) => upgrade.on_upgrade(move |socket| {
                 tasks.track_future(async move {

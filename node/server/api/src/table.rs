@@ -22,7 +22,7 @@ use crate::access::{self, Caller, visible};
 use crate::answer::{Answer, json_answer};
 use crate::logs::gone::GonePods;
 use crate::routes::Target;
-use crate::shell::{Call, Origin, REQUEST_LIMIT, Shell};
+use crate::state::{ApiState, Call, Origin, REQUEST_LIMIT};
 
 /// How long a [slow](Route::slow) request may take until the response headers.
 const SLOW_TIMEOUT: Duration = Duration::from_hours(24);
@@ -43,10 +43,10 @@ pub enum Access {
 /// What a handler returns.
 pub type Reply<'a> = BoxFuture<'a, Result<Answer, Status>>;
 /// Answers a request of type `R`, given its feature's state.
-pub type Handler<S, R> = for<'a> fn(&'a S, &'a Arc<Shell>, R) -> Reply<'a>;
+pub type Handler<S, R> = for<'a> fn(&'a S, &'a Arc<ApiState>, R) -> Reply<'a>;
 /// Answers a request whose body has been read.
-pub type CallHandler<S> = for<'a> fn(&'a S, &'a Arc<Shell>, &'a Call) -> Reply<'a>;
-type Boxed<S, R> = Box<dyn Fn(S, Arc<Shell>, R) -> Reply<'static> + Send + Sync>;
+pub type CallHandler<S> = for<'a> fn(&'a S, &'a Arc<ApiState>, &'a Call) -> Reply<'a>;
+type Boxed<S, R> = Box<dyn Fn(S, Arc<ApiState>, R) -> Reply<'static> + Send + Sync>;
 
 /// Answers with 200 and the result as JSON.
 pub fn json_reply<'a, T: Serialize>(result: impl Future<Output = Result<T, Status>> + Send + 'a) -> Reply<'a> {
@@ -144,7 +144,7 @@ impl<S: Send + Sync + 'static> Route<S> {
             inner: Boxed<S, R>,
             part: impl Fn(T) -> S + Send + Sync + 'static,
         ) -> Boxed<T, R> {
-            Box::new(move |state, shell, request| inner(part(state), shell, request))
+            Box::new(move |state, api, request| inner(part(state), api, request))
         }
         let endpoint = match self.endpoint {
             Endpoint::Files(find) => Endpoint::Files(find),
@@ -157,7 +157,7 @@ impl<S: Send + Sync + 'static> Route<S> {
 
     fn of_calls(method: Method, path: &'static str, access: Access, handler: CallHandler<S>) -> Self {
         let handler: Boxed<S, Call> =
-            Box::new(move |state, shell, call| Box::pin(async move { handler(&state, &shell, &call).await }));
+            Box::new(move |state, api, call| Box::pin(async move { handler(&state, &api, &call).await }));
         Self::new(path, Endpoint::Call(method, access, handler))
     }
 
@@ -167,7 +167,7 @@ impl<S: Send + Sync + 'static> Route<S> {
 }
 
 fn boxed<S: Send + Sync + 'static, R: Send + 'static>(handler: Handler<S, R>) -> Boxed<S, R> {
-    Box::new(move |state, shell, request| Box::pin(async move { handler(&state, &shell, request).await }))
+    Box::new(move |state, api, request| Box::pin(async move { handler(&state, &api, request).await }))
 }
 
 impl Route<()> {
@@ -176,7 +176,7 @@ impl Route<()> {
     }
 
     /// Answers an authenticated request, by rules 1 to 3.
-    pub(crate) async fn serve(&self, shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
+    pub(crate) async fn serve(&self, api: &Arc<ApiState>, call: Call) -> Result<Answer, Status> {
         let Endpoint::Call(method, access, handler) = &self.endpoint else { return Err(Status::no_such_resource()) };
         let name = self.path.trim_start_matches("/skein/v1/");
         let user = &call.caller.user;
@@ -186,18 +186,18 @@ impl Route<()> {
         }
         // The socket's user may impersonate another.
         if matches!(access, Access::Socket | Access::Url) {
-            access::permit(shell, user, &access::path_action(&call.method, call.path())).await?;
+            access::permit(api, user, &access::path_action(&call.method, call.path())).await?;
         }
-        if self.needs_state && !shell.backend.has_state().await {
+        if self.needs_state && !api.backend.has_state().await {
             return Err(Status::unavailable(LOST_STATE, 5));
         }
         if *access == Access::PodReader {
-            visible::permit_pod_reader(shell, user).await?;
+            visible::permit_pod_reader(api, user).await?;
         }
         if call.method != *method {
             return Err(Status::new(405, "MethodNotAllowed", format!("{name} takes {method}, not {}", call.method)));
         }
-        handler((), shell.clone(), call).await
+        handler((), api.clone(), call).await
     }
 }
 

@@ -14,7 +14,7 @@ use skein_wire::LAN_NAME;
 use super::backend::Rendered;
 use super::exposure::{is_ours, name_of};
 use super::routes::Target;
-use super::shell::{Call, Shell, now_ms};
+use super::state::{ApiState, Call, now_ms};
 use super::{access, services};
 use crate::backend::ApiRef;
 
@@ -23,7 +23,7 @@ use crate::backend::ApiRef;
 /// # Errors
 /// 403 if the caller may not have something that the write adds.
 pub(super) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     call: &Call,
     target: &Target,
     current: Option<&Rendered>,
@@ -32,17 +32,17 @@ pub(super) async fn admit(
     let before = current.map(|current| &*current.value);
     check_tags(call, target, before, new)?;
     let is_concerned = [&SERVICES, &INGRESSES].contains(&target.resource);
-    let mut warnings = if is_concerned { confine(shell, call, target, before, new).await? } else { Vec::new() };
+    let mut warnings = if is_concerned { confine(api, call, target, before, new).await? } else { Vec::new() };
     if let Some(rivalries) = &call.context.rivalries {
         let name = format!("{} {}/{}", target.resource.kind_name, target.object.namespace, target.name());
         rivalries.add(warnings.iter().map(|warning| format!("{name}: {warning}")).collect());
     }
-    warnings.extend(services::admit(shell, target, current, new).await?);
+    warnings.extend(services::admit(api, target, current, new).await?);
     Ok(warnings)
 }
 
 /// The warning for a pod or a workload in a user's namespace that asks for more processes or swap than it gets there.
-pub(super) async fn limits_warning(shell: &Shell, target: &Target, new: &Value) -> Result<Option<String>, Status> {
+pub(super) async fn limits_warning(api: &ApiState, target: &Target, new: &Value) -> Result<Option<String>, Status> {
     let pods = [&new["spec"]["jobTemplate"]["spec"]["template"], &new["spec"]["template"], new];
     let text = pods.into_iter().find_map(|pod| pod["metadata"]["annotations"][engine::ANNOTATION].as_str());
     // Validation refuses options that cannot be read.
@@ -50,7 +50,7 @@ pub(super) async fn limits_warning(shell: &Shell, target: &Target, new: &Value) 
         return Ok(None);
     }
     let namespace = ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: target.object.namespace.clone() };
-    let namespace = shell.backend.get(namespace).await?;
+    let namespace = api.backend.get(namespace).await?;
     let is_users = namespace.is_some_and(|it| it.value["metadata"]["labels"][user::USER_LABEL].is_string());
     Ok(is_users.then(|| {
         format!(
@@ -73,25 +73,23 @@ fn check_tags(call: &Call, target: &Target, before: Option<&Value>, new: &Value)
 }
 
 async fn confine(
-    shell: &Shell,
+    api: &ApiState,
     call: &Call,
     target: &Target,
     before: Option<&Value>,
     new: &mut Value,
 ) -> Result<Vec<String>, Status> {
     let (is_ingress, user) = (*target.resource == INGRESSES, &call.caller.user);
-    let classes = if is_ingress { shell.backend.list(INGRESS_CLASSES.kind(), None).await? } else { Vec::new() };
+    let classes = if is_ingress { api.backend.list(INGRESS_CLASSES.kind(), None).await? } else { Vec::new() };
     let is_served = |object: &Value| !is_ingress || is_ours(object, &classes);
     let needs_others = is_served(new) && tenancy::may_concern_others(is_ingress, new);
-    let all = if needs_others { shell.backend.list(target.resource.kind(), None).await? } else { Vec::new() };
-    let services =
-        if is_ingress && needs_others { shell.backend.list(SERVICES.kind(), None).await? } else { Vec::new() };
+    let all = if needs_others { api.backend.list(target.resource.kind(), None).await? } else { Vec::new() };
+    let services = if is_ingress && needs_others { api.backend.list(SERVICES.kind(), None).await? } else { Vec::new() };
     let lan_names = services
         .iter()
         .filter_map(|service| Some((service.value["metadata"]["namespace"].as_str()?, lan_name_of(&service.value)?)));
     let lan_names: Vec<(&str, &str)> = [(SYSTEM_NAMESPACE, LAN_NAME)].into_iter().chain(lan_names).collect();
-    let (known, is_early) =
-        (shell.known.now(&*shell.backend).await?, !shell.backend.features().await?.has(Feature::Tenancy));
+    let (known, is_early) = (api.known.now(&*api.backend).await?, !api.backend.features().await?.has(Feature::Tenancy));
     let name = (target.object.namespace.clone(), target.object.name.clone());
     let named = all.iter().map(|other| (name_of(&other.value), &*other.value));
     let others: Vec<_> = named.filter(|(other, object)| *other != name && is_served(object)).collect();

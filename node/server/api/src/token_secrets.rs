@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
 use crate::dial::text;
 use crate::routes::Target;
-use crate::shell::{Shell, now_ms};
+use crate::state::{ApiState, now_ms};
 use crate::writer::{Address, Writer};
 
 const TYPE: &str = "kubernetes.io/service-account-token";
@@ -36,10 +36,10 @@ const NEVER_S: u64 = 253_402_300_799;
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// Keeps the Secrets filled, until the daemon stops.
-pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
+pub(crate) fn follow(api: Arc<ApiState>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut changes = shell.backend.changes();
-        while fill_all(&shell).await.is_ok() {
+        let mut changes = api.backend.changes();
+        while fill_all(&api).await.is_ok() {
             let changed = async {
                 loop {
                     match changes.recv().await {
@@ -59,9 +59,9 @@ pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
 ///
 /// # Errors
 /// When the node stops.
-pub(crate) async fn warning(shell: &Shell, target: &Target, secret: &Value) -> Result<Option<String>, Stopped> {
+pub(crate) async fn warning(api: &ApiState, target: &Target, secret: &Value) -> Result<Option<String>, Stopped> {
     let namespace = &target.object.namespace;
-    if *target.resource != SECRETS || secret["type"] != TYPE || account_of(shell, namespace, secret).await?.is_some() {
+    if *target.resource != SECRETS || secret["type"] != TYPE || account_of(api, namespace, secret).await?.is_some() {
         return Ok(None);
     }
     let name = text(&secret["metadata"]["annotations"][ACCOUNT_NAME]);
@@ -76,23 +76,23 @@ fn matters(change: &ProjectedChange) -> bool {
     kind == SERVICE_ACCOUNTS.stored_kind || change.new.as_ref().is_some_and(is_token)
 }
 
-async fn account_of(shell: &Shell, namespace: &str, secret: &Value) -> Result<Option<Arc<Rendered>>, Stopped> {
+async fn account_of(api: &ApiState, namespace: &str, secret: &Value) -> Result<Option<Arc<Rendered>>, Stopped> {
     let name = text(&secret["metadata"]["annotations"][ACCOUNT_NAME]).into();
-    shell.backend.get(ApiRef { kind: SERVICE_ACCOUNTS.kind(), namespace: namespace.into(), name }).await
+    api.backend.get(ApiRef { kind: SERVICE_ACCOUNTS.kind(), namespace: namespace.into(), name }).await
 }
 
-async fn fill_all(shell: &Arc<Shell>) -> Result<(), Stopped> {
-    let mut secrets = shell.backend.list(SECRETS.kind(), None).await?;
+async fn fill_all(api: &Arc<ApiState>) -> Result<(), Stopped> {
+    let mut secrets = api.backend.list(SECRETS.kind(), None).await?;
     // One that lacks values which are still on their way may have a token.
     secrets.retain(|secret| {
         secret.value.text("type") == Some(TYPE) && secret.value["metadata"]["annotations"][MISSING_VALUES].is_null()
     });
-    if secrets.is_empty() || !shell.backend.is_leader().await {
+    if secrets.is_empty() || !api.backend.is_leader().await {
         return Ok(());
     }
     for secret in secrets {
         // After a conflict, the change that caused it starts the next attempt.
-        if let Err(status) = fill(shell, &secret).await
+        if let Err(status) = fill(api, &secret).await
             && status.code != 409
         {
             let [namespace, name] = ["namespace", "name"].map(|field| text(&secret.value["metadata"][field]));
@@ -102,10 +102,10 @@ async fn fill_all(shell: &Arc<Shell>) -> Result<(), Stopped> {
     Ok(())
 }
 
-async fn fill(shell: &Arc<Shell>, secret: &Rendered) -> Result<(), Status> {
+async fn fill(api: &Arc<ApiState>, secret: &Rendered) -> Result<(), Status> {
     let (metadata, data) = (&secret.value["metadata"], &secret.value["data"]);
     let namespace = text(&metadata["namespace"]);
-    let Some(account) = account_of(shell, namespace, &secret.value).await? else { return Ok(()) };
+    let Some(account) = account_of(api, namespace, &secret.value).await? else { return Ok(()) };
     let [account, own] = [&account.value["metadata"], metadata].map(|metadata| BoundObject {
         name: text(&metadata["name"]).to_owned(),
         uid: text(&metadata["uid"]).to_owned(),
@@ -114,27 +114,27 @@ async fn fill(shell: &Arc<Shell>, secret: &Rendered) -> Result<(), Status> {
     let annotations = json!({ACCOUNT_UID: account.uid});
     let wanted =
         AccountClaims { namespace: namespace.to_owned(), serviceaccount: account, pod: None, secret: Some(own) };
-    let Some(token) = token_for(shell, wanted, text(&data["token"]))? else { return Ok(()) };
+    let Some(token) = token_for(api, wanted, text(&data["token"]))? else { return Ok(()) };
     let [authority, namespace] =
-        [&shell.identity.authorities(now_ms()), namespace].map(|text| BASE64_STANDARD.encode(text));
+        [&api.identity.authorities(now_ms()), namespace].map(|text| BASE64_STANDARD.encode(text));
     if data["token"] == token && data["ca.crt"] == authority && data["namespace"] == namespace {
         return Ok(());
     }
     // With the version, so that no edit is written over.
     let patch = json!({
-        "metadata": {"resourceVersion": shell.hub.version_of(secret).to_string(), "annotations": annotations},
+        "metadata": {"resourceVersion": api.hub.version_of(secret).to_string(), "annotations": annotations},
         "data": {"token": token, "ca.crt": authority, "namespace": namespace},
     });
-    Writer::system(shell, WRITER).patch(&address, &patch).await.map(drop)
+    Writer::system(api, WRITER).patch(&address, &patch).await.map(drop)
 }
 
 /// The token that a Secret with this one should have, both in base64; `None` if its token is not skein's to replace.
-fn token_for(shell: &Shell, wanted: AccountClaims, present: &str) -> Result<Option<String>, Status> {
+fn token_for(api: &ApiState, wanted: AccountClaims, present: &str) -> Result<Option<String>, Status> {
     let now_ms = now_ms();
     if !present.is_empty() {
         let token = BASE64_STANDARD.decode(present).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let Some(token) = token.filter(|token| is_written_here(token)) else { return Ok(None) };
-        if shell
+        if api
             .identity
             .tokens()
             .verify(&token, now_ms / 1000)
@@ -146,7 +146,7 @@ fn token_for(shell: &Shell, wanted: AccountClaims, present: &str) -> Result<Opti
     let user = format!("system:serviceaccount:{}:{}", wanted.namespace, wanted.serviceaccount.name);
     let claims = Claims { exp: NEVER_S, account: Some(wanted), ..Claims::of_user(&user, Vec::new(), now_ms / 1000, 0) };
     let token =
-        shell.identity.tokens().sign(claims).map_err(|error| Status::internal(&format!("no randomness: {error}")))?;
+        api.identity.tokens().sign(claims).map_err(|error| Status::internal(&format!("no randomness: {error}")))?;
     Ok(Some(BASE64_STANDARD.encode(token)))
 }
 

@@ -8,14 +8,14 @@ use skein_model::release::Feature;
 use skein_netplan::lan::{RESERVED, SETTINGS};
 
 use super::routes::Target;
-use super::shell::Shell;
+use super::state::ApiState;
 
 /// # Errors
 /// 422 if the object begins to use a feature that not all nodes have.
-pub(super) async fn check(shell: &Shell, target: &Target, current: Option<&Value>, new: &Value) -> Result<(), Status> {
+pub(super) async fn check(api: &ApiState, target: &Target, current: Option<&Value>, new: &Value) -> Result<(), Status> {
     let Some((needed, field)) = feature_of(new) else { return Ok(()) };
     let was_needed = current.and_then(feature_of).is_some_and(|(before, _)| before.since() >= needed.since());
-    if was_needed || shell.backend.features().await?.has(needed) {
+    if was_needed || api.backend.features().await?.has(needed) {
         return Ok(());
     }
     let problem = Problem::forbidden(field, "it needs all nodes upgraded; skein peers shows their versions");
@@ -26,9 +26,9 @@ pub(super) async fn check(shell: &Shell, target: &Target, current: Option<&Value
 ///
 /// # Errors
 /// When the daemon stops.
-pub(super) async fn warning(shell: &Shell, target: &Target) -> Result<Option<String>, Status> {
+pub(super) async fn warning(api: &ApiState, target: &Target) -> Result<Option<String>, Status> {
     let is_early = *target.resource == REPLICATION_CONTROLLERS
-        && !shell.backend.features().await?.has(Feature::ReplicationControllers);
+        && !api.backend.features().await?.has(Feature::ReplicationControllers);
     Ok(is_early.then(|| {
         "skein stores this ReplicationController and runs nothing; create it again once all nodes are upgraded"
             .to_owned()

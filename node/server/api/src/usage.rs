@@ -18,7 +18,7 @@ use super::backend::{ApiRef, Backend, NodeUsage, Rendered, Used};
 use super::logs::id_of_node;
 use super::read;
 use super::routes::{ApiRequest, Target};
-use super::shell::Shell;
+use super::state::ApiState;
 
 pub(crate) mod kubelet;
 pub mod peers;
@@ -31,15 +31,15 @@ type Answers = BTreeMap<NodeId, NodeUsage>;
 /// # Errors
 /// When the selector or the form cannot be had, or the daemon stops.
 pub async fn list(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
     plain(asked)?;
     let of = measured(resource);
-    let objects = read::selected(shell, asked, read::Shown::BuiltIn(of), namespace).await?;
-    let items = metrics(shell, of, &objects).await?;
+    let objects = read::selected(api, asked, read::Shown::BuiltIn(of), namespace).await?;
+    let items = metrics(api, of, &objects).await?;
     Ok(json_answer(StatusCode::OK, &usage::list(resource, &items)))
 }
 
@@ -47,12 +47,12 @@ pub async fn list(
 ///
 /// # Errors
 /// When there is no such object, or what it uses is not known.
-pub async fn get(shell: &Shell, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     plain(asked)?;
     let of = measured(target.resource);
     let object = ApiRef { kind: of.kind(), ..target.object.clone() };
-    let object = read::object(shell, &Target { resource: of, object }).await?;
-    match metrics(shell, of, &[object]).await?.pop() {
+    let object = read::object(api, &Target { resource: of, object }).await?;
+    match metrics(api, of, &[object]).await?.pop() {
         Some(found) => Ok(json_answer(StatusCode::OK, &found)),
         None if target.resource.namespaced => {
             let name = format!("{}/{}", target.object.namespace, target.name());
@@ -94,22 +94,22 @@ fn plain(asked: &ApiRequest<'_>) -> Result<(), Status> {
     negotiate::form(&parse_accept(asked.accept)).map(drop).ok_or_else(Status::not_acceptable)
 }
 
-async fn metrics(shell: &Shell, of: &'static Resource, objects: &[Arc<Rendered>]) -> Result<Vec<Value>, Status> {
+async fn metrics(api: &ApiState, of: &'static Resource, objects: &[Arc<Rendered>]) -> Result<Vec<Value>, Status> {
     if *of == NODES {
         let ids = objects.iter().filter_map(|node| id_of_node(&node.value)).collect();
-        let answers = peers::ask(&*shell.backend, ids).await;
+        let answers = peers::ask(&*api.backend, ids).await;
         return Ok(objects.iter().filter_map(|node| node_metrics(&node.value, &answers)).collect());
     }
-    let nodes = nodes(shell).await?;
+    let nodes = nodes(api).await?;
     let node_of = |pod: &Value| nodes.get(pod["spec"]["nodeName"].as_str()?).copied();
-    let answers = peers::ask(&*shell.backend, objects.iter().filter_map(|pod| node_of(&pod.value)).collect()).await;
+    let answers = peers::ask(&*api.backend, objects.iter().filter_map(|pod| node_of(&pod.value)).collect()).await;
     let row = |pod: &Arc<Rendered>| pod_metrics(&pod.value, answers.get(&node_of(&pod.value)?)?);
     Ok(objects.iter().filter_map(row).collect())
 }
 
 /// All nodes by their names.
-async fn nodes(shell: &Shell) -> Result<BTreeMap<String, NodeId>, Status> {
-    let nodes = shell.backend.list(NODES.kind(), None).await?;
+async fn nodes(api: &ApiState) -> Result<BTreeMap<String, NodeId>, Status> {
+    let nodes = api.backend.list(NODES.kind(), None).await?;
     let row = |node: &Arc<Rendered>| {
         let name = node.value["metadata"]["name"].as_str()?;
         Some((name.to_owned(), id_of_node(&node.value)?))

@@ -25,7 +25,7 @@ use super::custom::is_missing;
 use super::hub::{Client, Entry, Refused, Snapshot, Start, Subscription};
 use super::read::Shown;
 use super::read::list::piece_length;
-use super::shell::{Call, Shell};
+use super::state::{ApiState, Call};
 use crate::fairness::streams::Full;
 use crate::metrics::Metrics;
 
@@ -97,9 +97,9 @@ pub enum Begin {
 /// # Errors
 /// When too many are open, or the daemon stops. A position that is not in the log (any more) is no error here: the
 /// answer is a stream that reports it, since that is what clients recover from.
-pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Result<Answer, Status> {
+pub async fn serve(api: &Arc<ApiState>, call: &Call, request: WatchRequest) -> Result<Answer, Status> {
     let upgrade = socket::agree(call).await?;
-    let share = shell.watches.take(call.caller.own()).map_err(|full| {
+    let share = api.watches.take(call.caller.own()).map_err(|full| {
         let message = match full {
             Full::OfUser => "you have too many watches open at this peer; end some, or ask another peer",
             Full::InAll => "too many watches are open at this peer; try again, or ask another peer",
@@ -107,7 +107,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
         too_many(message, 5)
     })?;
     let out = share.out().clone();
-    let mut ends = call.until_revoked(shell, share);
+    let mut ends = call.until_revoked(api, share);
     if let Shown::Custom(view) = &request.shown
         && let Some(changed) = view.changed()
     {
@@ -115,10 +115,10 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
     }
     if let Some(upgrade) = upgrade {
         let ends = ends.shared();
-        let pieces = pieces(shell, request, out, ends.clone().boxed()).await?;
-        return Ok(socket::serve(shell, upgrade, pieces, ends.boxed()));
+        let pieces = pieces(api, request, out, ends.clone().boxed()).await?;
+        return Ok(socket::serve(api, upgrade, pieces, ends.boxed()));
     }
-    let pieces = pieces(shell, request, out, ends).await?;
+    let pieces = pieces(api, request, out, ends).await?;
     let mut answer = Response::new(Body::from_stream(pieces.map(Ok::<_, Infallible>)));
     set_content_type(&mut answer, "application/json");
     Ok(answer)
@@ -126,7 +126,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
 
 /// The watch's events, in pieces of whole lines. `out` is cancelled when it is evicted.
 async fn pieces(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     request: WatchRequest,
     out: CancellationToken,
     ends: BoxFuture<'static, ()>,
@@ -136,22 +136,22 @@ async fn pieces(
         Begin::Now | Begin::Present => Start::Now,
     };
     // Subscribe before listing, so that a change in between is sent twice rather than lost.
-    let subscribed = shell.hub.subscribe(&request.kind, request.namespace.clone(), start, out);
+    let subscribed = api.hub.subscribe(&request.kind, request.namespace.clone(), start, out);
     let subscription = match subscribed {
         Ok(subscription) => subscription,
         Err(Refused::Expired) => return Ok(stream::iter([Bytes::from(error_event(&expired()))]).boxed()),
     };
     let mut initial = VecDeque::new();
     if request.begin == Begin::Present {
-        let all = shell.backend.list(request.kind.clone(), request.namespace.clone()).await?;
-        let all = request.shown.prepared(shell, &all).await?;
+        let all = api.backend.list(request.kind.clone(), request.namespace.clone()).await?;
+        let all = request.shown.prepared(api, &all).await?;
         initial = all.into_iter().filter(|object| (request.selects)(object)).collect();
         // A client that waits for the bookmark which ends them does not resume from among them.
         if request.mark != Some(true) {
-            shell.hub.sort_as_logged(&request.kind, initial.make_contiguous());
+            api.hub.sort_as_logged(&request.kind, initial.make_contiguous());
         }
     }
-    let watch = Watch::new(shell.clone(), request, subscription, initial, ends);
+    let watch = Watch::new(api.clone(), request, subscription, initial, ends);
     Ok(stream::unfold(watch, Watch::next).boxed())
 }
 
@@ -164,7 +164,7 @@ fn jittered_timeout() -> Duration {
 }
 
 struct Watch {
-    shell: Arc<Shell>,
+    api: Arc<ApiState>,
     request: WatchRequest,
     subscription: Subscription,
     initial: VecDeque<Arc<Rendered>>,
@@ -199,20 +199,20 @@ enum Woken {
 
 impl Watch {
     fn new(
-        shell: Arc<Shell>,
+        api: Arc<ApiState>,
         request: WatchRequest,
         subscription: Subscription,
         initial: VecDeque<Arc<Rendered>>,
         ends: BoxFuture<'static, ()>,
     ) -> Self {
-        shell.metrics.watches.raise();
+        api.metrics.watches.raise();
         let mut bookmark = interval_at(Instant::now() + BOOKMARK_EVERY, BOOKMARK_EVERY);
         bookmark.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let open = OpenWatch(shell.metrics.clone());
+        let open = OpenWatch(api.metrics.clone());
         let ends_at = Instant::now() + request.timeout.map_or_else(jittered_timeout, |timeout| timeout.min(LONGEST));
         let mark = request.mark;
         let (first, over, batch) = (true, false, Vec::new());
-        Watch { shell, request, subscription, initial, batch, mark, ends_at, ends, bookmark, first, over, _open: open }
+        Watch { api, request, subscription, initial, batch, mark, ends_at, ends, bookmark, first, over, _open: open }
     }
 
     /// The next piece of the stream, or its end.
@@ -235,7 +235,7 @@ impl Watch {
                     Woken::CutOff => {
                         self.over = true;
                         // On shutdown just end the stream; the next peer reports the position as expired.
-                        if !self.shell.hub.is_closed() {
+                        if !self.api.hub.is_closed() {
                             piece.extend(error_event(&expired()));
                         }
                     }
@@ -256,10 +256,10 @@ impl Watch {
         if !self.initial.is_empty() {
             let count = piece_length(self.initial.iter().take(BATCH_LIMIT).map(|object| object.value.deferred_bytes()));
             for object in self.initial.drain(..count).collect::<Vec<_>>() {
-                let version = self.shell.hub.version_of(&object);
+                let version = self.api.hub.version_of(&object);
                 self.write_event("ADDED", &object, version, piece);
                 if self.initial.is_empty() {
-                    self.shell.hub.note_given(self.request.client, version);
+                    self.api.hub.note_given(self.request.client, version);
                 }
             }
             return true;
@@ -302,7 +302,7 @@ impl Watch {
         if let Shown::Custom(view) = &self.request.shown {
             let mut values: Vec<Value> =
                 changes.iter().flat_map(|(_, both)| both).flatten().map(|it| (*it.value).clone()).collect();
-            view.show_all(&self.shell, &mut values).await?;
+            view.show_all(&self.api, &mut values).await?;
             let places = changes.iter_mut().flat_map(|(_, both)| both).flatten();
             places.zip(values).for_each(|(place, value)| Arc::make_mut(place).value = value.into());
         }
@@ -318,7 +318,7 @@ impl Watch {
             let Some(snapshot) = snapshot else { continue };
             let object = Rendered { managers: snapshot.managers(), ..Arc::unwrap_or_clone(object) };
             self.write_event(event, &object, entry.version, piece);
-            self.shell.hub.note_given(self.request.client, entry.version);
+            self.api.hub.note_given(self.request.client, entry.version);
             last = Some(entry);
         }
         // Then the client resumes from a version that no other peer takes for its own, and that no other change has.
@@ -329,7 +329,7 @@ impl Watch {
     }
 
     fn write_event(&mut self, event: &str, object: &Rendered, version: u64, piece: &mut Vec<u8>) {
-        self.shell.metrics.watch_events.increment();
+        self.api.metrics.watch_events.increment();
         piece.extend(format!("{{\"type\":\"{event}\",\"object\":").bytes());
         (self.request.shape)(object, version, self.first, piece);
         piece.extend(b"}\n");
@@ -339,7 +339,7 @@ impl Watch {
     /// Writes a bookmark if all earlier events were sent. The position is read before the queue is checked, so every
     /// event up to it is queued by then.
     fn write_bookmark_if_drained(&mut self, piece: &mut Vec<u8>) {
-        let version = self.shell.hub.version();
+        let version = self.api.hub.version();
         match self.subscription.queue.try_recv() {
             Ok(entry) => self.batch.push(entry),
             Err(TryRecvError::Empty) => self.write_bookmark(version, false, piece),

@@ -22,7 +22,7 @@ use crate::access::authenticate::{ROOT, master};
 use crate::access::credential::Credential;
 pub use crate::admit::Warnings;
 use crate::backend::Stopped;
-use crate::shell::{Call, Origin, Shell};
+use crate::state::{ApiState, Call, Origin};
 use crate::{attribution, routes};
 
 /// The user who keeps skein's own records.
@@ -99,7 +99,7 @@ impl Address {
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Writer {
-    shell: Arc<Shell>,
+    api: Arc<ApiState>,
     origin: Origin,
     caller: Caller,
     credential: Arc<Credential>,
@@ -116,23 +116,23 @@ type Response<'a> = BoxFuture<'a, Result<Value, Status>>;
 
 impl Writer {
     /// Has the rights of whoever sent `call`.
-    pub fn for_caller(shell: &Arc<Shell>, call: &Call) -> Self {
-        Self::new(shell, call.origin, call.caller.clone(), call.credential.clone())
+    pub fn for_caller(api: &Arc<ApiState>, call: &Call) -> Self {
+        Self::new(api, call.origin, call.caller.clone(), call.credential.clone())
     }
 
     /// Has all rights, under the name `user`. Webhooks and policies still apply.
-    pub fn system(shell: &Arc<Shell>, user: &str) -> Self {
-        Self::new(shell, Origin::Socket, Caller::of(master(user)), Arc::new(Credential::Socket))
+    pub fn system(api: &Arc<ApiState>, user: &str) -> Self {
+        Self::new(api, Origin::Socket, Caller::of(master(user)), Arc::new(Credential::Socket))
     }
 
     /// Acts as the node's administrator, [exempt](Self::exempt) and audited.
-    pub fn daemon(shell: &Arc<Shell>, manager: &'static str) -> Self {
-        Writer { is_audited: true, ..Self::system(shell, ROOT).exempt().managed_by(manager) }
+    pub fn daemon(api: &Arc<ApiState>, manager: &'static str) -> Self {
+        Writer { is_audited: true, ..Self::system(api, ROOT).exempt().managed_by(manager) }
     }
 
-    fn new(shell: &Arc<Shell>, origin: Origin, caller: Caller, credential: Arc<Credential>) -> Self {
+    fn new(api: &Arc<ApiState>, origin: Origin, caller: Caller, credential: Arc<Credential>) -> Self {
         Writer {
-            shell: shell.clone(),
+            api: api.clone(),
             origin,
             caller,
             credential,
@@ -243,9 +243,9 @@ impl Writer {
         let call = self.call(verb, address, body);
         Box::pin(async move {
             let answer = if self.is_audited {
-                self.shell.serve_audited(call?).await?
+                self.api.serve_audited(call?).await?
             } else {
-                routes::serve(&self.shell, call?).await?
+                routes::serve(&self.api, call?).await?
             };
             let unreadable =
                 |error: &dyn std::error::Error| Status::internal(&format!("the response is unreadable: {error}"));
@@ -274,9 +274,9 @@ impl Writer {
         let manager = self.manager.to_owned();
         let mut request = WriteRequest { op, durability, user, manager, operation: Operation::Update, request_id };
         if let Attribution::Author(author) = &self.context.attribution {
-            attribution::sign(&self.shell, author, &mut request);
+            attribution::sign(&self.api, author, &mut request);
         }
-        self.shell.backend.write(request)
+        self.api.backend.write(request)
     }
 
     /// The form in which the handlers of kinds take a request.

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_model::runtime::TokenSpec;
 use skein_pki::ServerIdentity;
 use skein_pki::token::{API_AUDIENCE, AccountClaims, BoundObject, Claims};

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::writer::{Address, Writer};
 use skein_images::Author;
 use skein_kube::resource::CONFIG_MAPS;
@@ -23,13 +23,13 @@ pub const PAGE: &str = "skein-ui";
 /// Records the actions of one request. It does nothing unless the page has sent that.
 #[derive(Debug, Clone)]
 pub struct Recorder {
-    api: Arc<Shell>,
+    api: Arc<ApiState>,
     author: Author,
 }
 
 impl Recorder {
     #[must_use]
-    pub fn of(api: &Arc<Shell>, call: &Call) -> Self {
+    pub fn of(api: &Arc<ApiState>, call: &Call) -> Self {
         Recorder { api: api.clone(), author: Author::of(call.caller.name(), &call.headers) }
     }
 

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use skein_api::backend::Stopped;
-use skein_api::shell::Shell;
+use skein_api::state::ApiState;
 use skein_core::node::Node;
 use skein_crdt_state::ClusterId;
 use skein_gossip::{NodeId, Now};
@@ -41,7 +41,7 @@ pub struct Handle {
     pub data_dir: PathBuf,
     pub core: CoreHandle,
     pub net: NetHandle,
-    pub api: Arc<Shell>,
+    pub api: Arc<ApiState>,
     pub runtime: RuntimeHandle,
     /// `None`: this machine keeps no copies of replicated volumes.
     pub volumes: Option<skein_volumes::Host>,

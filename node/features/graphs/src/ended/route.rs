@@ -8,7 +8,7 @@ use futures::TryStreamExt as _;
 use serde_json::Value;
 use skein_api::backend::{LogError, LogRequest, Rendered};
 use skein_api::logs::gone::may_read;
-use skein_api::shell::{Call, Shell, now_ms};
+use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::{access, remote_logs};
 use skein_crdt_state::ObjectKey;
 use skein_kube::query::Query;
@@ -47,7 +47,7 @@ enum ReadError {
     Broken(#[from] io::Error),
 }
 
-pub(crate) async fn serve(pods: &EndedPods, api: &Shell, call: &Call) -> Result<EndedLogs, Status> {
+pub(crate) async fn serve(pods: &EndedPods, api: &ApiState, call: &Call) -> Result<EndedLogs, Status> {
     let query = Query::parse(call.uri.query())?;
     let namespace: Arc<str> = query.get("namespace").unwrap_or("default").into();
     let object =
@@ -176,7 +176,7 @@ fn has_failed(ended: &Ended, jobs: &[Arc<Rendered>]) -> bool {
 }
 
 /// Answers with the first that has any lines, since a Job's last start may be stopped at once.
-async fn read_first(api: &Shell, chosen: Vec<&Located>, request: &LogRequest, answer: &mut EndedLogs) {
+async fn read_first(api: &ApiState, chosen: Vec<&Located>, request: &LogRequest, answer: &mut EndedLogs) {
     for Located { ended, machine } in chosen.into_iter().take(MAX_READ) {
         let request = LogRequest {
             uid: ended.uid.clone(),
@@ -202,7 +202,7 @@ async fn read_first(api: &Shell, chosen: Vec<&Located>, request: &LogRequest, an
     }
 }
 
-async fn read(api: &Shell, machine: &Machine, request: LogRequest) -> Result<String, ReadError> {
+async fn read(api: &ApiState, machine: &Machine, request: LogRequest) -> Result<String, ReadError> {
     let mut log = match machine.id == api.backend.me() {
         true => api.backend.open(request).await?,
         false if machine.is_alive => remote_logs::open(&*api.backend, machine.id, request).await?,

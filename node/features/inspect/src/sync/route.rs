@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_api::answer::{Answer, json_answer};
 use skein_api::http::StatusCode;
-use skein_api::shell::Call;
+use skein_api::state::Call;
 use skein_kube::query::Query;
 use skein_kube::status::Status;
 use tokio::sync::Semaphore;

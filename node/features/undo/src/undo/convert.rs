@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skein_api::backend::ApiRef;
-use skein_api::shell::Call;
+use skein_api::state::Call;
 use skein_history::report::UndoRequest;
 use skein_history::undo::{Plan, Step};
 use skein_history::{Name, Object};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skein_api::access::authenticate::{ADMIN, ROOT};
-use skein_api::shell::now_ms;
+use skein_api::state::now_ms;
 use skein_crdt_state::{Edit, ObjectKey, Scalar};
 use skein_history::report::{Item, Undone};
 use skein_history::undo::{Action, Data, Plan, Step};

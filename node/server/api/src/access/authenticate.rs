@@ -6,7 +6,7 @@ use skein_kube::status::Status;
 use skein_pki::client::{ClientCertificate, Subject};
 use skein_pki::token::{API_AUDIENCE, Claims};
 
-use super::super::shell::{Shell, now_ms};
+use super::super::state::{ApiState, now_ms};
 use super::credential::Credential;
 
 /// The administrator's name: the user of the one token that never expires.
@@ -36,7 +36,7 @@ pub fn master(name: &str) -> User {
 /// # Errors
 /// 401 without a valid credential, and 503 when the daemon stops.
 pub async fn caller(
-    shell: &Shell,
+    api: &ApiState,
     certificate: Option<&ClientCertificate>,
     headers: &HeaderMap,
     audiences: &[&str],
@@ -45,13 +45,13 @@ pub async fn caller(
         let Subject { user, groups, .. } = &shown.subject;
         let credential = Credential::Certificate(shown.clone());
         // A connection can outlive a key rotation or its certificate, so the credential is checked on every request.
-        match credential.check(shell).await? {
+        match credential.check(api).await? {
             Ok(()) => return Ok((User::new(user.as_str(), groups.iter().cloned()), credential)),
             Err(why) => tracing::debug!(%why, "a certificate was refused"),
         }
     }
     let Some(token) = bearer(headers) else { return Err(Status::unauthorized()) };
-    let verified = verify(shell, token, audiences).await?;
+    let verified = verify(api, token, audiences).await?;
     verified.map(|verified| (verified.user, verified.credential)).map_err(|why| {
         // The client gets only kube-apiserver's generic message; the reason is logged.
         tracing::debug!(%why, "a token was refused");
@@ -63,12 +63,12 @@ pub async fn caller(
 ///
 /// # Errors
 /// 503 when the daemon stops.
-pub async fn verify(shell: &Shell, token: &str, audiences: &[&str]) -> Result<Result<Verified, String>, Status> {
-    if let Some(epoch) = shell.identity.admin_of(token.as_bytes(), now_ms()) {
+pub async fn verify(api: &ApiState, token: &str, audiences: &[&str]) -> Result<Result<Verified, String>, Status> {
+    if let Some(epoch) = api.identity.admin_of(token.as_bytes(), now_ms()) {
         let audiences = vec![API_AUDIENCE.to_owned()];
         return Ok(Ok(Verified { user: master(ADMIN), audiences, credential: Credential::Admin(epoch) }));
     }
-    let (claims, epoch) = match shell.identity.verify_token(token, now_ms()) {
+    let (claims, epoch) = match api.identity.verify_token(token, now_ms()) {
         Ok(verified) => verified,
         Err(error) => return Ok(Err(error.to_string())),
     };
@@ -81,7 +81,7 @@ pub async fn verify(shell: &Shell, token: &str, audiences: &[&str]) -> Result<Re
         Err(why) => return Ok(Err(why)),
     };
     let credential = Credential::Token(Box::new(claims), epoch);
-    let counts = credential.check(shell).await?;
+    let counts = credential.check(api).await?;
     Ok(counts.map(|()| Verified { user, audiences: meant, credential }))
 }
 

@@ -11,7 +11,7 @@ use skein_pki::client::ClientCertificate;
 use skein_pki::token::{AccountClaims, BoundObject, Claims, TokenError};
 
 use super::super::backend::ApiRef;
-use super::super::shell::{Shell, now_ms};
+use super::super::state::{ApiState, now_ms};
 
 /// The revalidation interval during a streaming response. Expiry and key rotation take effect immediately.
 pub const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,9 +34,9 @@ impl Credential {
     ///
     /// # Errors
     /// 503 when the daemon stops.
-    pub async fn check(&self, shell: &Shell) -> Result<Result<(), String>, Status> {
+    pub async fn check(&self, api: &ApiState) -> Result<Result<(), String>, Status> {
         let now = now_ms();
-        if self.epoch().is_some_and(|epoch| !shell.identity.counts(epoch, now)) {
+        if self.epoch().is_some_and(|epoch| !api.identity.counts(epoch, now)) {
             return Ok(Err(TokenError::Lapsed.to_string()));
         }
         if self.end_ms().is_some_and(|end_ms| end_ms <= now) {
@@ -46,28 +46,28 @@ impl Credential {
             Credential::Socket | Credential::Admin(_) => return Ok(Ok(())),
             Credential::Certificate(ClientCertificate { subject, .. }) => (&subject.user, subject.issued_s()),
             Credential::Token(claims, _) => match &claims.account {
-                Some(account) => return bound_objects_exist(shell, account).await,
+                Some(account) => return bound_objects_exist(api, account).await,
                 None => (&claims.sub, claims.iat),
             },
         };
-        let known = shell.known.now(&*shell.backend).await?;
+        let known = api.known.now(&*api.backend).await?;
         let revoked =
             known.revoked.covers(user, issued_s) || self.phone().is_some_and(|id| known.revoked.covers_phone(id));
         Ok(if revoked { Err(format!("earlier credentials of {user} have been revoked")) } else { Ok(()) })
     }
 
     /// Waits until the credential becomes invalid or the daemon stops.
-    pub async fn over(self: Arc<Self>, shell: Arc<Shell>) {
-        let mut rotations = shell.identity.changes();
+    pub async fn over(self: Arc<Self>, api: Arc<ApiState>) {
+        let mut rotations = api.identity.changes();
         loop {
             rotations.mark_unchanged();
-            match self.check(&shell).await {
+            match self.check(&api).await {
                 Ok(Ok(())) => {}
                 Ok(Err(why)) => return tracing::debug!(%why, "a streaming response was closed"),
                 Err(_) => return,
             }
             tokio::select! {
-                () = tokio::time::sleep(self.pause(&shell)) => {}
+                () = tokio::time::sleep(self.pause(&api)) => {}
                 // Without a sender the daemon is stopping, which the response detects separately.
                 _ = rotations.changed() => {}
             }
@@ -75,8 +75,8 @@ impl Credential {
     }
 
     /// The time until the next check.
-    fn pause(&self, shell: &Shell) -> Duration {
-        let lapse_ms = self.epoch().and_then(|epoch| shell.identity.lapse_ms(epoch));
+    fn pause(&self, api: &ApiState) -> Duration {
+        let lapse_ms = self.epoch().and_then(|epoch| api.identity.lapse_ms(epoch));
         let end_ms = [lapse_ms, self.end_ms()].into_iter().flatten().min();
         end_ms.map_or(RECHECK_INTERVAL, |end_ms| {
             RECHECK_INTERVAL.min(Duration::from_millis(end_ms.saturating_sub(now_ms())))
@@ -109,7 +109,7 @@ impl Credential {
 }
 
 /// Whether the token's service account and bound object still exist, in the incarnations that it names.
-async fn bound_objects_exist(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
+async fn bound_objects_exist(api: &ApiState, account: &AccountClaims) -> Result<Result<(), String>, Status> {
     let bound_objects: [(&Resource, Option<&BoundObject>); 3] = [
         (&SERVICE_ACCOUNTS, Some(&account.serviceaccount)),
         (&PODS, account.pod.as_ref()),
@@ -118,7 +118,7 @@ async fn bound_objects_exist(shell: &Shell, account: &AccountClaims) -> Result<R
     for (resource, bound_object) in bound_objects {
         let Some(bound_object) = bound_object else { continue };
         let (namespace, name) = (account.namespace.as_str().into(), bound_object.name.as_str().into());
-        let found = shell.backend.get(ApiRef { kind: resource.kind(), namespace, name }).await?;
+        let found = api.backend.get(ApiRef { kind: resource.kind(), namespace, name }).await?;
         if found.is_none_or(|object| object.value["metadata"]["uid"] != *bound_object.uid) {
             return Ok(Err(format!(
                 "{} {}/{} is there no more",

@@ -7,7 +7,7 @@ use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, 
 use skein_kube::status::Status;
 
 use super::super::routes::Target;
-use super::super::shell::Shell;
+use super::super::state::ApiState;
 use super::on;
 
 /// The most missing rules that a refusal lists.
@@ -18,7 +18,7 @@ const MAX_LISTED: usize = 16;
 /// # Errors
 /// 403 with the rules that are missing.
 pub async fn may_store(
-    shell: &Shell,
+    api: &ApiState,
     user: &User,
     target: &Target,
     old: Option<&Value>,
@@ -30,16 +30,16 @@ pub async fn may_store(
         return Ok(());
     }
     if is([&ROLES, &CLUSTER_ROLES]) {
-        return may_store_role(shell, user, target, old, new).await;
+        return may_store_role(api, user, target, old, new).await;
     }
     if is([&ROLE_BINDINGS, &CLUSTER_ROLE_BINDINGS]) {
-        return may_bind(shell, user, target, old, new).await;
+        return may_bind(api, user, target, old, new).await;
     }
     Ok(())
 }
 
 async fn may_store_role(
-    shell: &Shell,
+    api: &ApiState,
     user: &User,
     target: &Target,
     old: Option<&Value>,
@@ -47,7 +47,7 @@ async fn may_store_role(
 ) -> Result<(), Status> {
     let is_cluster_role = *target.resource == CLUSTER_ROLES;
     if old.is_some_and(|old| grants_unchanged(is_cluster_role, old, new))
-        || may(shell, user, target, "escalate", target.name()).await?
+        || may(api, user, target, "escalate", target.name()).await?
     {
         return Ok(());
     }
@@ -57,7 +57,7 @@ async fn may_store_role(
         // An aggregated role may come to contain any rule.
         wanted.extend([everything(), every_path()]);
     }
-    covered(shell, user, target, &wanted).await
+    covered(api, user, target, &wanted).await
 }
 
 /// Whether a role's grants are unchanged. A ClusterRole's labels count too, since they select it for aggregation.
@@ -70,9 +70,15 @@ fn grants_unchanged(is_cluster_role: bool, old: &Value, new: &Value) -> bool {
         && (same_labels || !is_cluster_role)
 }
 
-async fn may_bind(shell: &Shell, user: &User, target: &Target, old: Option<&Value>, new: &Value) -> Result<(), Status> {
+async fn may_bind(
+    api: &ApiState,
+    user: &User,
+    target: &Target,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), Status> {
     let same = |field: &str| old.is_some_and(|old| old[field] == new[field]);
-    let known = shell.known.now(&*shell.backend).await?;
+    let known = api.known.now(&*api.backend).await?;
     // Rewriting a binding with an unresolved conflict puts it into effect.
     if same("roleRef") && same("subjects") && !known.is_contested(&target.object) {
         return Ok(());
@@ -85,17 +91,17 @@ async fn may_bind(shell: &Shell, user: &User, target: &Target, old: Option<&Valu
     }
     let rules = known.policy.referred(role, namespace);
     let rules = rules.ok_or_else(|| Status::not_found(of, name))?;
-    covered(shell, user, target, &rules).await
+    covered(api, user, target, &rules).await
 }
 
-async fn covered(shell: &Shell, user: &User, target: &Target, wanted: &[Rule]) -> Result<(), Status> {
-    let known = shell.known.now(&*shell.backend).await?;
+async fn covered(api: &ApiState, user: &User, target: &Target, wanted: &[Rule]) -> Result<(), Status> {
+    let known = api.known.now(&*api.backend).await?;
     let held = known.policy.rules_of(user, &target.object.namespace);
     let missing = cover::missing(&held, wanted);
     if missing.is_empty() {
         return Ok(());
     }
-    shell.metrics.api_forbidden.increment();
+    api.metrics.api_forbidden.increment();
     let mut lines: Vec<String> = missing.iter().take(MAX_LISTED).map(|rule| rule.to_value().to_string()).collect();
     if missing.len() > MAX_LISTED {
         lines.push(format!("and {} more", missing.len() - MAX_LISTED));
@@ -109,8 +115,8 @@ async fn covered(shell: &Shell, user: &User, target: &Target, wanted: &[Rule]) -
     Err(Status::forbidden(target.resource, target.name(), &why))
 }
 
-async fn may(shell: &Shell, user: &User, target: &Target, verb: &str, name: &str) -> Result<bool, Status> {
-    let known = shell.known.now(&*shell.backend).await?;
+async fn may(api: &ApiState, user: &User, target: &Target, verb: &str, name: &str) -> Result<bool, Status> {
+    let known = api.known.now(&*api.backend).await?;
     let action: Action<'_> = on(target.resource, verb, &target.object.namespace, name, None);
     Ok(known.policy.allows(user, &action).is_some())
 }

@@ -4,7 +4,7 @@ use axum::http::HeaderMap;
 use skein_kube::authorize::{Action, User, account_of};
 use skein_kube::status::Status;
 
-use super::super::shell::Shell;
+use super::super::state::ApiState;
 use super::{Caller, permit};
 
 const USER: &str = "impersonate-user";
@@ -21,7 +21,7 @@ const UNAUTHENTICATED: &str = "system:unauthenticated";
 ///
 /// # Errors
 /// 403 when impersonation is forbidden, 400 when the headers are invalid or unsupported.
-pub async fn caller(shell: &Shell, user: User, headers: &HeaderMap) -> Result<Caller, Status> {
+pub async fn caller(api: &ApiState, user: User, headers: &HeaderMap) -> Result<Caller, Status> {
     let header_values = |name: &str| headers.get_all(name).iter().map(|value| value.to_str().map(str::to_owned));
     let wrong = |_| Status::bad_request("an Impersonate header is not text");
     let groups: Vec<String> = header_values(GROUP).collect::<Result<_, _>>().map_err(wrong)?;
@@ -43,9 +43,9 @@ pub async fn caller(shell: &Shell, user: User, headers: &HeaderMap) -> Result<Ca
         Some((namespace, account)) => ("serviceaccounts", namespace, account),
         None => ("users", "", name.as_str()),
     };
-    permit(shell, &user, &impersonates(resource, namespace, own)).await?;
+    permit(api, &user, &impersonates(resource, namespace, own)).await?;
     for group in &groups {
-        permit(shell, &user, &impersonates("groups", "", group)).await?;
+        permit(api, &user, &impersonates("groups", "", group)).await?;
     }
     let taken = match account_of(&name) {
         Some((namespace, account)) if groups.is_empty() => User::account(namespace, account),

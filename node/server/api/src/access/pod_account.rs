@@ -7,13 +7,13 @@ use skein_model::objects::account::{DEFAULT_ACCOUNT, name_of};
 
 use super::super::backend::ApiRef;
 use super::super::routes::Target;
-use super::super::shell::Shell;
+use super::super::state::ApiState;
 
 /// Refuses a pod whose account is not there, as far as this peer knows.
 ///
 /// # Errors
 /// 403 with kube-apiserver's message.
-pub async fn is_there(shell: &Shell, target: &Target, object: &Value) -> Result<(), Status> {
+pub async fn is_there(api: &ApiState, target: &Target, object: &Value) -> Result<(), Status> {
     let name = name_of(&object["spec"]);
     // Every namespace has that one.
     if *target.resource != PODS || name == DEFAULT_ACCOUNT {
@@ -21,7 +21,7 @@ pub async fn is_there(shell: &Shell, target: &Target, object: &Value) -> Result<
     }
     let namespace = target.object.namespace.clone();
     let account = ApiRef { kind: SERVICE_ACCOUNTS.kind(), namespace: namespace.clone(), name: name.into() };
-    if shell.backend.get(account).await?.is_some() {
+    if api.backend.get(account).await?.is_some() {
         return Ok(());
     }
     let why = format!("error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found");

@@ -16,14 +16,14 @@ use super::credential::{Credential, RECHECK_INTERVAL};
 use crate::answer::refused_otherwise;
 use crate::backend::ApiRef;
 use crate::routes::Target;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 /// How often a strict account's watch checks that this node still has a majority.
 const STRICT_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-async fn of_user(shell: &Shell, user: &User) -> Result<AccountConsistency, Status> {
+async fn of_user(api: &ApiState, user: &User) -> Result<AccountConsistency, Status> {
     match account_of(&user.name) {
-        Some((namespace, name)) => Ok(shell.backend.consistency(namespace.into(), name.into()).await?),
+        Some((namespace, name)) => Ok(api.backend.consistency(namespace.into(), name.into()).await?),
         None => Ok(AccountConsistency::default()),
     }
 }
@@ -32,8 +32,8 @@ async fn of_user(shell: &Shell, user: &User) -> Result<AccountConsistency, Statu
 ///
 /// # Errors
 /// 503.
-pub(crate) async fn check(shell: &Shell, user: &User) -> Result<(), Status> {
-    if !of_user(shell, user).await?.is_refused {
+pub(crate) async fn check(api: &ApiState, user: &User) -> Result<(), Status> {
+    if !of_user(api, user).await?.is_refused {
         return Ok(());
     }
     let message = format!(
@@ -44,12 +44,12 @@ pub(crate) async fn check(shell: &Shell, user: &User) -> Result<(), Status> {
 }
 
 /// Waits until this node refuses a user, which is never for one that is no account.
-pub(crate) async fn until_refused(shell: Arc<Shell>, user: User) {
+pub(crate) async fn until_refused(api: Arc<ApiState>, user: User) {
     if account_of(&user.name).is_none() {
         return std::future::pending().await;
     }
     // An error means that the daemon stops.
-    while let Ok(AccountConsistency { consistency, is_refused: false, .. }) = of_user(&shell, &user).await {
+    while let Ok(AccountConsistency { consistency, is_refused: false, .. }) = of_user(&api, &user).await {
         let is_strict = consistency == Consistency::Strict;
         tokio::time::sleep(if is_strict { STRICT_RECHECK_INTERVAL } else { RECHECK_INTERVAL }).await;
     }
@@ -59,19 +59,19 @@ pub(crate) async fn until_refused(shell: Arc<Shell>, user: User) {
 ///
 /// # Errors
 /// When it could not be recorded that the account is strict.
-pub(crate) async fn apply_to(shell: &Shell, call: &Call, request: &mut WriteRequest) -> Result<(), Status> {
+pub(crate) async fn apply_to(api: &ApiState, call: &Call, request: &mut WriteRequest) -> Result<(), Status> {
     if request.op.if_heads().is_none() && !matches!(request.op, WriteOp::Create { .. }) {
         return Ok(());
     }
-    let account = of_user(shell, &call.caller.user).await?;
+    let account = of_user(api, &call.caller.user).await?;
     if account.consistency == Consistency::Local {
         let Some(op) = account.record.filter(|_| consistency::is_lock_write(&request.op)) else { return Ok(()) };
-        if !is_by_stateful_pod(shell, call).await? {
+        if !is_by_stateful_pod(api, call).await? {
             return Ok(());
         }
         let (user, request_id) = ("system:node".to_owned(), String::new());
         let record = WriteRequest { op, durability: Durability::One, user, request_id, ..request.clone() };
-        match shell.backend.write(record).await? {
+        match api.backend.write(record).await? {
             Ok(_) => {
                 tracing::info!(account = call.caller.user.name, "an account takes a lock, and is strict from now on");
             }
@@ -84,7 +84,7 @@ pub(crate) async fn apply_to(shell: &Shell, call: &Call, request: &mut WriteRequ
     Ok(())
 }
 
-async fn is_by_stateful_pod(shell: &Shell, call: &Call) -> Result<bool, Status> {
+async fn is_by_stateful_pod(api: &ApiState, call: &Call) -> Result<bool, Status> {
     let Credential::Token(claims, _) = &*call.credential else { return Ok(false) };
     let account = claims.account.as_ref().filter(|_| call.caller.by.is_none());
     let Some((account, pod)) = account.and_then(|account| Some((account, account.pod.as_ref()?))) else {
@@ -92,14 +92,14 @@ async fn is_by_stateful_pod(shell: &Shell, call: &Call) -> Result<bool, Status> 
     };
     let pod =
         ApiRef { kind: PODS.kind(), namespace: account.namespace.as_str().into(), name: pod.name.as_str().into() };
-    Ok(shell.backend.get(pod).await?.is_some_and(|pod| consistency::is_stateful(&pod.value)))
+    Ok(api.backend.get(pod).await?.is_some_and(|pod| consistency::is_stateful(&pod.value)))
 }
 
 /// Checks the annotation of an account that is written. Returns a warning if it has no effect yet.
 ///
 /// # Errors
 /// 422 for a value that means nothing.
-pub(crate) async fn admit(shell: &Shell, target: &Target, object: &Value) -> Result<Option<String>, Status> {
+pub(crate) async fn admit(api: &ApiState, target: &Target, object: &Value) -> Result<Option<String>, Status> {
     let value = &object["metadata"]["annotations"][ANNOTATION];
     if value.is_null() {
         return Ok(None);
@@ -112,6 +112,6 @@ pub(crate) async fn admit(shell: &Shell, target: &Target, object: &Value) -> Res
         let problem = Problem::invalid(format!("metadata.annotations[{ANNOTATION}]"), value, &why);
         return Err(Status::invalid("", SERVICE_ACCOUNTS.kind_name, target.name(), &[problem]));
     }
-    let is_early = !shell.backend.features().await?.has(Feature::StrictAccounts);
+    let is_early = !api.backend.features().await?.has(Feature::StrictAccounts);
     Ok(is_early.then(|| format!("the annotation {ANNOTATION} takes effect once all nodes are upgraded")))
 }

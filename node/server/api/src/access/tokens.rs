@@ -14,7 +14,7 @@ use super::super::answer::{Answer, json_answer};
 use super::super::backend::{ApiRef, Rendered};
 use super::super::read;
 use super::super::routes::{ApiRequest, Target};
-use super::super::shell::{Shell, now_ms};
+use super::super::state::{ApiState, now_ms};
 use super::authenticate::verify;
 
 /// A token's default and minimum lifetime in seconds, as in kube-apiserver.
@@ -32,7 +32,7 @@ const TOKEN_REQUEST: &str = "TokenRequest";
 ///
 /// # Errors
 /// When the account or bound object does not exist, or the request is invalid.
-pub async fn create(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn create(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let mut request = body::decode(asked.content_type(), &asked.call.body)?;
     let (spec, problems) = (&request["spec"], problems_of(&request["spec"]));
     if !problems.is_empty() {
@@ -43,8 +43,8 @@ pub async fn create(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
     if audiences.is_empty() {
         audiences.push(API_AUDIENCE.to_owned());
     }
-    let account = read::object(shell, target).await?;
-    let (pod, secret) = bound(shell, target, &spec["boundObjectRef"]).await?;
+    let account = read::object(api, target).await?;
+    let (pod, secret) = bound(api, target, &spec["boundObjectRef"]).await?;
     let of = AccountClaims {
         namespace: target.object.namespace.to_string(),
         serviceaccount: bound_object(&account, target.name()),
@@ -53,7 +53,7 @@ pub async fn create(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
     };
     let now_s = now_ms() / 1000;
     let options = asked.write_options()?;
-    let token = if options.dry_run { String::new() } else { sign(shell, of, audiences.clone(), now_s, ttl_s)? };
+    let token = if options.dry_run { String::new() } else { sign(api, of, audiences.clone(), now_s, ttl_s)? };
     request["kind"] = TOKEN_REQUEST.into();
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     request["metadata"] = json!({
@@ -71,7 +71,7 @@ pub async fn create(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
 ///
 /// # Errors
 /// When there is no token in it.
-pub async fn review(shell: &Arc<Shell>, question: Value) -> Result<Value, Status> {
+pub async fn review(api: &Arc<ApiState>, question: Value) -> Result<Value, Status> {
     let spec = &question["spec"];
     let token = spec["token"].as_str().filter(|token| !token.is_empty());
     let token = token.ok_or_else(|| Status::bad_request("token is required for TokenReview in authentication"))?;
@@ -80,7 +80,7 @@ pub async fn review(shell: &Arc<Shell>, question: Value) -> Result<Value, Status
         audiences.push(API_AUDIENCE.to_owned());
     }
     let audiences: Vec<&str> = audiences.iter().map(String::as_str).collect();
-    let status = match verify(shell, token, &audiences).await? {
+    let status = match verify(api, token, &audiences).await? {
         Ok(verified) => {
             json!({"authenticated": true, "user": review::info(&verified.user), "audiences": verified.audiences})
         }
@@ -90,7 +90,7 @@ pub async fn review(shell: &Arc<Shell>, question: Value) -> Result<Value, Status
 }
 
 fn sign(
-    shell: &Shell,
+    api: &ApiState,
     account: AccountClaims,
     audiences: Vec<String>,
     now_s: u64,
@@ -101,7 +101,7 @@ fn sign(
     claims.aud = audiences;
     claims.account = Some(account);
     let failed = |error| Status::new(500, "InternalError", format!("no randomness from the operating system: {error}"));
-    shell.identity.tokens().sign(claims).map_err(failed)
+    api.identity.tokens().sign(claims).map_err(failed)
 }
 
 fn problems_of(spec: &Value) -> Vec<Problem> {
@@ -127,7 +127,7 @@ fn problems_of(spec: &Value) -> Vec<Problem> {
 
 /// Resolves the object that a token is bound to.
 async fn bound(
-    shell: &Shell,
+    api: &ApiState,
     account: &Target,
     reference: &Value,
 ) -> Result<(Option<BoundObject>, Option<BoundObject>), Status> {
@@ -146,7 +146,7 @@ async fn bound(
     let namespace = account.object.namespace.clone();
     let object = ApiRef { kind: kind.kind(), namespace, name: text("name").into() };
     let target = Target { resource: kind, object };
-    let found = read::object(shell, &target).await?;
+    let found = read::object(api, &target).await?;
     let bound_object = bound_object(&found, target.name());
     if !text("uid").is_empty() && text("uid") != bound_object.uid {
         return Err(Status::uid_conflict(kind, target.name(), text("uid"), &bound_object.uid));

@@ -11,7 +11,7 @@ use skein_netplan::reference::{ReferenceKind, without_foreign_names};
 use crate::access;
 use crate::answer::Answer;
 use crate::backend::Stopped;
-use crate::shell::Shell;
+use crate::state::ApiState;
 
 /// What a user may list, remembered by kind and namespace.
 pub struct Rights<'a> {
@@ -41,19 +41,19 @@ impl<'a> Rights<'a> {
 }
 
 /// Lines without the names of other namespaces' objects that the user may not list.
-pub async fn visible_lines(shell: &Shell, user: &User, lines: &[String]) -> Result<Vec<String>, Status> {
-    let known = shell.known.now(&*shell.backend).await?;
+pub async fn visible_lines(api: &ApiState, user: &User, lines: &[String]) -> Result<Vec<String>, Status> {
+    let known = api.known.now(&*api.backend).await?;
     let mut rights = Rights::of(&known.policy, user);
     Ok(lines.iter().map(|line| rights.see_text(line)).collect())
 }
 
 /// The same for the warnings or the refusal of a write.
 pub(crate) async fn hide_others(
-    shell: &Shell,
+    api: &ApiState,
     user: &User,
     outcome: &mut Result<Answer, Status>,
 ) -> Result<(), Stopped> {
-    let known = shell.known.now(&*shell.backend).await?;
+    let known = api.known.now(&*api.backend).await?;
     let mut rights = Rights::of(&known.policy, user);
     match outcome {
         Ok(answer) => {
@@ -71,9 +71,9 @@ pub(crate) async fn hide_others(
 }
 
 /// Refuses a user who may list pods in no namespace.
-pub async fn permit_pod_reader(shell: &Shell, user: &User) -> Result<(), Status> {
-    let backend = &*shell.backend;
-    let known = shell.known.now(backend).await?;
+pub async fn permit_pod_reader(api: &ApiState, user: &User) -> Result<(), Status> {
+    let backend = &*api.backend;
+    let known = api.known.now(backend).await?;
     let mut rights = Rights::of(&known.policy, user);
     if !rights.may_list(&PODS, "") {
         let namespaces = backend.list(NAMESPACES.kind(), None).await?;
@@ -82,7 +82,7 @@ pub async fn permit_pod_reader(shell: &Shell, user: &User) -> Result<(), Status>
             .filter_map(|one| one.value["metadata"]["name"].as_str())
             .any(|name| rights.may_list(&PODS, name))
         {
-            access::permit(shell, user, &access::on(&PODS, "list", "", "", None)).await?;
+            access::permit(api, user, &access::on(&PODS, "list", "", "", None)).await?;
         }
     }
     Ok(())

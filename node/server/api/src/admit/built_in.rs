@@ -18,12 +18,12 @@ use crate::answer::Versioned;
 use crate::backend::{ApiRef, Rendered};
 use crate::dial::text;
 use crate::routes::{ApiRequest, Target};
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 use crate::write::preview;
 
 /// One request that webhooks or policies may be asked about.
 struct Gate<'a> {
-    shell: &'a Shell,
+    api: &'a ApiState,
     call: &'a Call,
     resource: &'static Resource,
     attributes: Attributes,
@@ -32,12 +32,12 @@ struct Gate<'a> {
 impl<'a> Gate<'a> {
     /// `None` if there is nobody to ask.
     async fn of(
-        shell: &'a Shell,
+        api: &'a ApiState,
         call: &'a Call,
         target: &Target,
         operation: Operation,
     ) -> Result<Option<Self>, Status> {
-        if !is_needed(shell, call).await? {
+        if !is_needed(api, call).await? {
             return Ok(None);
         }
         let resource = target.resource;
@@ -58,16 +58,16 @@ impl<'a> Gate<'a> {
             dry_run: false,
             options: Value::Null,
         };
-        Ok(Some(Gate { shell, call, resource, attributes }))
+        Ok(Some(Gate { api, call, resource, attributes }))
     }
 
     async fn of_write(
-        shell: &'a Shell,
+        api: &'a ApiState,
         asked: &ApiRequest<'a>,
         target: &Target,
         operation: Operation,
     ) -> Result<Option<Self>, Status> {
-        let Some(mut gate) = Gate::of(shell, asked.call, target, operation).await? else { return Ok(None) };
+        let Some(mut gate) = Gate::of(api, asked.call, target, operation).await? else { return Ok(None) };
         gate.attributes.dry_run = asked.write_options()?.dry_run;
         gate.attributes.options = write_options(&asked.query);
         Ok(Some(gate))
@@ -75,7 +75,7 @@ impl<'a> Gate<'a> {
 
     /// For storing an object; `None` also if that is a step of another request.
     async fn of_object(
-        shell: &'a Shell,
+        api: &'a ApiState,
         asked: &ApiRequest<'a>,
         target: &Target,
         current: Option<&Rendered>,
@@ -84,7 +84,7 @@ impl<'a> Gate<'a> {
             return Ok(None);
         }
         let operation = if current.is_some() { Operation::Update } else { Operation::Create };
-        let gate = Gate::of_write(shell, asked, target, operation).await?;
+        let gate = Gate::of_write(api, asked, target, operation).await?;
         Ok(gate.filter(|gate| gate.attributes.subresource.is_empty()))
     }
 
@@ -93,7 +93,7 @@ impl<'a> Gate<'a> {
     }
 
     fn old(&self, current: &Rendered) -> Value {
-        self.shown(Versioned { value: &current.value, version: self.shell.hub.version_of(current) }.to_value())
+        self.shown(Versioned { value: &current.value, version: self.api.hub.version_of(current) }.to_value())
     }
 
     /// The next version of an object and the current one, from the fields that are to be stored.
@@ -118,7 +118,7 @@ impl<'a> Gate<'a> {
     async fn mutate(&self, object: &mut Value, old: &Value) -> Result<bool, Status> {
         let (shown, old) = (self.without_zeros(object), self.without_zeros(old));
         let mut changed = shown.clone();
-        let is_changed = super::mutate(self.shell, self.call, &self.attributes, &mut changed, &old, self).await?;
+        let is_changed = super::mutate(self.api, self.call, &self.attributes, &mut changed, &old, self).await?;
         if is_changed {
             zeros::restore(object, &shown, &mut changed);
             *object = changed;
@@ -128,7 +128,7 @@ impl<'a> Gate<'a> {
 
     async fn validate(&self, object: &Value, old: &Value) -> Result<(), Status> {
         let (object, old) = (self.without_zeros(object), self.without_zeros(old));
-        super::validate(self.shell, self.call, &self.attributes, &object, &old, self).await
+        super::validate(self.api, self.call, &self.attributes, &object, &old, self).await
     }
 
     async fn pass(&self, object: &mut Value, old: &Value) -> Result<bool, Status> {
@@ -154,14 +154,14 @@ impl Convert for Gate<'_> {
 
 /// The body of a create as JSON, if webhooks have changed it. They see it before it is validated or gets a generated name.
 pub(crate) async fn mutate_body(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: &str,
 ) -> Result<Option<String>, Status> {
     let object = ApiRef { kind: resource.kind(), namespace: namespace.into(), name: "".into() };
     let target = Target { resource, object };
-    let Some(mut gate) = Gate::of_object(shell, asked, &target, None).await? else { return Ok(None) };
+    let Some(mut gate) = Gate::of_object(api, asked, &target, None).await? else { return Ok(None) };
     let how = asked.write_options()?.field_validation;
     let (mut object, mut warnings) = body::read(asked.content_type(), &asked.call.body, how)?;
     let agrees = |found: &Value, expected: &str| [expected, ""].contains(&text(found));
@@ -178,7 +178,7 @@ pub(crate) async fn mutate_body(
     gate.identify(resource, &mut object);
     gate.attributes.name = text(&object["metadata"]["name"]).to_owned();
     let named = Target { resource, object: ApiRef { name: gate.attributes.name.as_str().into(), ..target.object } };
-    preview::give_account(shell, &named, &mut object).await?;
+    preview::give_account(api, &named, &mut object).await?;
     if !gate.mutate(&mut object, &Value::Null).await? {
         return Ok(None);
     }
@@ -190,20 +190,20 @@ pub(crate) async fn mutate_body(
 
 /// Lets webhooks change an object that was replaced, patched or applied, and validates it again.
 pub(crate) async fn mutate(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: Option<&Rendered>,
     prepared: &mut Prepared,
 ) -> Result<(), Status> {
-    let Some(gate) = Gate::of_object(shell, asked, target, current).await? else { return Ok(()) };
+    let Some(gate) = Gate::of_object(api, asked, target, current).await? else { return Ok(()) };
     let mut fields = prepared.object.clone();
     let (mut object, old) = match current {
         Some(current) => gate.versions(current, fields),
         None => {
             gate.identify(resource::of_kind(&target.resource.kind()).unwrap_or(target.resource), &mut fields);
             fields["metadata"]["name"] = json!(target.name());
-            preview::give_account(shell, target, &mut fields).await?;
+            preview::give_account(api, target, &mut fields).await?;
             (gate.shown(fields), Value::Null)
         }
     };
@@ -225,19 +225,18 @@ pub(crate) async fn mutate(
 
 /// Asks policies and validating webhooks about the fields that are to be stored.
 pub(crate) async fn validate(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: Option<&Rendered>,
     new: &Value,
 ) -> Result<(), Status> {
-    let Some(gate) = Gate::of_object(shell, asked, target, current).await? else { return Ok(()) };
+    let Some(gate) = Gate::of_object(api, asked, target, current).await? else { return Ok(()) };
     let (object, old) = match current {
         Some(current) => gate.versions(current, new.clone()),
         None => {
-            let uid = shell.backend.next_uid(target.object.clone()).await?;
-            let object =
-                preview::created(shell, target, new.clone(), uid.as_deref().unwrap_or(preview::NO_UID)).await?;
+            let uid = api.backend.next_uid(target.object.clone()).await?;
+            let object = preview::created(api, target, new.clone(), uid.as_deref().unwrap_or(preview::NO_UID)).await?;
             (gate.shown(object), Value::Null)
         }
     };
@@ -246,13 +245,13 @@ pub(crate) async fn validate(
 
 /// Admits a deletion.
 pub(crate) async fn deletion(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
 ) -> Result<(), Status> {
-    let gate = Gate::of(shell, asked.call, target, Operation::Delete).await?;
+    let gate = Gate::of(api, asked.call, target, Operation::Delete).await?;
     let Some(mut gate) = gate.filter(|_| asked.call.method == Method::DELETE) else { return Ok(()) };
     gate.attributes.dry_run = options.dry_run;
     gate.attributes.options = delete_options(options);
@@ -273,13 +272,13 @@ fn delete_options(options: &DeleteOptions) -> Value {
 
 /// Admits a write of a subresource whose body is the object, of which only the field at `path` counts. Webhooks may change it.
 pub(crate) async fn field(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     (path, value): (&[&str], &mut Value),
 ) -> Result<(), Status> {
-    let Some(gate) = Gate::of_write(shell, asked, target, Operation::Update).await? else { return Ok(()) };
+    let Some(gate) = Gate::of_write(api, asked, target, Operation::Update).await? else { return Ok(()) };
     let old = gate.old(current);
     let mut object = old.clone();
     *path.iter().fold(&mut object, |within, step| &mut within[*step]) = value.clone();
@@ -302,14 +301,14 @@ pub(crate) async fn field(
 
 /// Admits a Scale or, without an `old` one, an Eviction. Webhooks may change it.
 pub(crate) async fn of_other_kind(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     object: &mut Value,
     old: &Value,
 ) -> Result<(), Status> {
     let operation = if old.is_null() { Operation::Create } else { Operation::Update };
-    let Some(mut gate) = Gate::of_write(shell, asked, target, operation).await? else { return Ok(()) };
+    let Some(mut gate) = Gate::of_write(api, asked, target, operation).await? else { return Ok(()) };
     let info = target.resource.subresource(&gate.attributes.subresource).ok_or_else(Status::no_such_resource)?;
     let (version, kind) = (Version::new(info.kind.0, info.kind.1), info.kind.2);
     let fields = object.as_object_mut().ok_or_else(|| Status::bad_request(format!("the body must be a {kind}")))?;
@@ -321,8 +320,8 @@ pub(crate) async fn of_other_kind(
 }
 
 /// Admits a connection. `options` has their `kind`, such as `PodExecOptions`. Webhooks may refuse them; changes have no effect.
-pub(crate) async fn connection(shell: &Shell, call: &Call, target: &Target, mut options: Value) -> Result<(), Status> {
-    let Some(mut gate) = Gate::of(shell, call, target, Operation::Connect).await? else { return Ok(()) };
+pub(crate) async fn connection(api: &ApiState, call: &Call, target: &Target, mut options: Value) -> Result<(), Status> {
+    let Some(mut gate) = Gate::of(api, call, target, Operation::Connect).await? else { return Ok(()) };
     options["apiVersion"] = json!("v1");
     gate.attributes.kind = text(&options["kind"]).to_owned();
     gate.attributes.kind_version = Some(Version::new("", "v1"));

@@ -17,7 +17,7 @@ use skein_values::json::elements;
 use crate::backend::{ApiRef, Backend, Stopped};
 use crate::dial::{Client, text};
 use crate::routes::Target;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 const POLICY_KIND: &str = "ValidatingAdmissionPolicy.admissionregistration.k8s.io";
 const BINDING_KIND: &str = "ValidatingAdmissionPolicyBinding.admissionregistration.k8s.io";
@@ -62,8 +62,8 @@ pub(crate) fn matters(object: &ApiRef) -> bool {
     object.kind.as_str().ends_with(GROUP) || object.kind.as_str() == API_SERVICES.stored_kind
 }
 
-pub(crate) async fn now(shell: &Shell) -> Result<Arc<Configured>, Stopped> {
-    shell.extensions.current_or(compile(&*shell.backend)).await
+pub(crate) async fn now(api: &ApiState) -> Result<Arc<Configured>, Stopped> {
+    api.extensions.current_or(compile(&*api.backend)).await
 }
 
 async fn compile(backend: &dyn Backend) -> Result<Configured, Stopped> {
@@ -114,7 +114,7 @@ pub(crate) fn is_built_in(group: &str) -> bool {
 /// # Errors
 /// 422 if an expression does not compile, 503 for a policy that not all nodes would enforce.
 pub(crate) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     call: &Call,
     target: &Target,
     current: Option<&Value>,
@@ -134,7 +134,7 @@ pub(crate) async fn admit(
     if *target.resource == API_SERVICES && new["spec"]["service"].is_object() && is_built_in(group) {
         warnings.push(format!("skein serves the group {group} itself; nothing is asked of that server"));
     }
-    let is_early = !shell.backend.features().await?.has(Feature::Admission);
+    let is_early = !api.backend.features().await?.has(Feature::Admission);
     let upgrade = "all nodes are upgraded; skein peers shows their versions";
     match (matches!(target.resource.stored_kind, POLICY_KIND | BINDING_KIND), is_early) {
         (true, true) => return Err(Status::unavailable(format!("a {kind} can be written once {upgrade}"), 0)),

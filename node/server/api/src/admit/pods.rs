@@ -8,21 +8,21 @@ use skein_model::objects::admitted::LEVEL_ANNOTATION;
 
 use crate::backend::{ApiRef, Stopped};
 use crate::routes::Target;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 /// What a namespace asks of its pods.
-pub(crate) async fn policy(shell: &Shell, namespace: &str) -> Result<Policy, Stopped> {
-    let found = crate::namespaces::get(shell, &namespace.into()).await?;
+pub(crate) async fn policy(api: &ApiState, namespace: &str) -> Result<Policy, Stopped> {
+    let found = crate::namespaces::get(api, &namespace.into()).await?;
     // Without the namespace the write fails later.
     let policy = found.map_or_else(Policy::default, |found| Policy::of(&found.value));
-    with_devices(shell, namespace, policy).await
+    with_devices(api, namespace, policy).await
 }
 
-async fn with_devices(shell: &Shell, namespace: &str, policy: Policy) -> Result<Policy, Stopped> {
+async fn with_devices(api: &ApiState, namespace: &str, policy: Policy) -> Result<Policy, Stopped> {
     if policy.allows_all() {
         return Ok(policy);
     }
-    let quotas = shell.backend.list(RESOURCE_QUOTAS.kind(), Some(namespace.into())).await?;
+    let quotas = api.backend.list(RESOURCE_QUOTAS.kind(), Some(namespace.into())).await?;
     Ok(policy.with_quotas(quotas.iter().map(|quota| &*quota.value)))
 }
 
@@ -49,14 +49,14 @@ pub(super) fn mark(policy: &Policy, pod: &mut Value) {
 /// # Errors
 /// 403 for a pod that its namespace forbids, 422 for a label that cannot be read.
 pub(crate) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     call: &Call,
     target: &Target,
     current: Option<&Value>,
     new: &mut Value,
 ) -> Result<(), Status> {
     if *target.resource == NAMESPACES && !call.context.is_exempt {
-        return admit_labels(shell, call, target, current, new).await;
+        return admit_labels(api, call, target, current, new).await;
     }
     if *target.resource != PODS || call.context.is_exempt {
         return Ok(());
@@ -68,7 +68,7 @@ pub(crate) async fn admit(
     if current.is_some_and(|old| !is_significant(old, new)) {
         return Ok(());
     }
-    let policy = policy(shell, &target.object.namespace).await?;
+    let policy = policy(api, &target.object.namespace).await?;
     judge(&policy, call, target, new).map_err(|why| Status::forbidden(&PODS, target.name(), &why))?;
     if current.is_none() {
         mark(&policy, new);
@@ -77,7 +77,7 @@ pub(crate) async fn admit(
 }
 
 async fn admit_labels(
-    shell: &Shell,
+    api: &ApiState,
     call: &Call,
     target: &Target,
     current: Option<&Value>,
@@ -89,8 +89,8 @@ async fn admit_labels(
         return Err(Status::invalid(NAMESPACES.group, NAMESPACES.kind_name, target.name(), problems));
     }
     if current.is_some() && policy.is_stricter_than(&before) {
-        let policy = with_devices(shell, target.name(), policy).await?;
-        let pods = shell.backend.list(PODS.kind(), Some(target.object.name.clone())).await?;
+        let policy = with_devices(api, target.name(), policy).await?;
+        let pods = api.backend.list(PODS.kind(), Some(target.object.name.clone())).await?;
         call.warnings.add(policy.warnings_of_existing(target.name(), pods.iter().map(|pod| &*pod.value)));
     }
     Ok(())
@@ -100,8 +100,8 @@ async fn admit_labels(
 ///
 /// # Errors
 /// 403 under `restricted`, unless the user is a number other than root's.
-pub(crate) async fn admit_user(shell: &Shell, namespace: &str, pod: &str, user: &str) -> Result<(), Status> {
-    let enforced = policy(shell, namespace).await?.enforce;
+pub(crate) async fn admit_user(api: &ApiState, namespace: &str, pod: &str, user: &str) -> Result<(), Status> {
+    let enforced = policy(api, namespace).await?.enforce;
     let number = user.split(':').next().and_then(|user| user.parse::<u32>().ok());
     if enforced.level < Level::Restricted || number.is_some_and(|number| number > 0) {
         return Ok(());

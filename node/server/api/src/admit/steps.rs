@@ -16,7 +16,7 @@ use super::{built_in, configured, pods, templates};
 use crate::access::{escalate, pod_account, strict};
 use crate::backend::Rendered;
 use crate::routes::{ApiRequest, Target};
-use crate::shell::Shell;
+use crate::state::ApiState;
 use crate::{claims, copies, limits, quotas, services, tenancy, token_secrets, too_early};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ const STEPS: &[(Step, &[WriteKind])] = &[
 
 /// Admits a write, and adds to its object and its warnings. The caller holds the result, the lock of a quota, until it has written.
 pub(crate) async fn admit<'s>(
-    shell: &'s Shell,
+    api: &'s ApiState,
     request: &ApiRequest<'_>,
     target: &Target,
     kind: WriteKind,
@@ -104,28 +104,28 @@ pub(crate) async fn admit<'s>(
         match step {
             Step::HostData => warnings.extend(host_data(target, old, new)),
             Step::SigningRequester => skein_kube::signing::name_requester(resource, new, &user.name, &user.groups),
-            Step::Escalation => escalate::may_store(shell, user, target, old, new).await?,
-            Step::HomeNames => warnings.extend(crate::home_names::admit(shell, call, target, old, new).await?),
-            Step::PodAccount => pod_account::is_there(shell, target, new).await?,
-            Step::ClaimClass => warnings.extend(claims::admit(shell, target, new).await?),
-            Step::ReplicatedVolumes => warnings.extend(copies::admit(shell, target, current, new).await?),
-            Step::Advisers => warnings.extend(advice(shell, target, old, new).await?),
-            Step::LimitRanges => limits::admit(shell, target, current, new).await?,
-            Step::WebhookConfigurations => warnings.extend(configured::admit(shell, call, target, old, new).await?),
-            Step::PodSecurity => pods::admit(shell, call, target, old, new).await?,
+            Step::Escalation => escalate::may_store(api, user, target, old, new).await?,
+            Step::HomeNames => warnings.extend(crate::home_names::admit(api, call, target, old, new).await?),
+            Step::PodAccount => pod_account::is_there(api, target, new).await?,
+            Step::ClaimClass => warnings.extend(claims::admit(api, target, new).await?),
+            Step::ReplicatedVolumes => warnings.extend(copies::admit(api, target, current, new).await?),
+            Step::Advisers => warnings.extend(advice(api, target, old, new).await?),
+            Step::LimitRanges => limits::admit(api, target, current, new).await?,
+            Step::WebhookConfigurations => warnings.extend(configured::admit(api, call, target, old, new).await?),
+            Step::PodSecurity => pods::admit(api, call, target, old, new).await?,
             Step::PodTemplates => {
-                templates::admit(shell, call, target, (old, replaced.as_ref()), new, *dry_run).await?;
+                templates::admit(api, call, target, (old, replaced.as_ref()), new, *dry_run).await?;
             }
-            Step::WebhooksAndPolicies => built_in::validate(shell, request, target, current, new).await?,
+            Step::WebhooksAndPolicies => built_in::validate(api, request, target, current, new).await?,
             Step::Quota if call.context.is_replacement => {}
-            Step::Quota => quota_lock = quotas::admit(shell, target, current, new).await?,
-            Step::TenancyAndAddresses => warnings.extend(tenancy::admit(shell, call, target, current, new).await?),
-            Step::UserLimits => warnings.extend(tenancy::limits_warning(shell, target, new).await?),
-            Step::DockerSocket => warnings.extend(crate::socket::warning(shell, target, new).await?),
-            Step::MissingNetwork => warnings.extend(services::without_network(shell, resource).await?),
-            Step::OlderNodes => warnings.extend(too_early::warning(shell, target).await?),
-            Step::TokenSecret => warnings.extend(token_secrets::warning(shell, target, new).await?),
-            Step::Consistency => warnings.extend(strict::admit(shell, target, new).await?),
+            Step::Quota => quota_lock = quotas::admit(api, target, current, new).await?,
+            Step::TenancyAndAddresses => warnings.extend(tenancy::admit(api, call, target, current, new).await?),
+            Step::UserLimits => warnings.extend(tenancy::limits_warning(api, target, new).await?),
+            Step::DockerSocket => warnings.extend(crate::socket::warning(api, target, new).await?),
+            Step::MissingNetwork => warnings.extend(services::without_network(api, resource).await?),
+            Step::OlderNodes => warnings.extend(too_early::warning(api, target).await?),
+            Step::TokenSecret => warnings.extend(token_secrets::warning(api, target, new).await?),
+            Step::Consistency => warnings.extend(strict::admit(api, target, new).await?),
         }
     }
     Ok(quota_lock)
@@ -137,9 +137,9 @@ fn host_data(target: &Target, old: Option<&Value>, new: &Value) -> Option<String
     warning(new).filter(|_| old.and_then(warning).is_none()).map(str::to_owned)
 }
 
-async fn advice(shell: &Shell, target: &Target, old: Option<&Value>, new: &Value) -> Result<Vec<String>, Status> {
+async fn advice(api: &ApiState, target: &Target, old: Option<&Value>, new: &Value) -> Result<Vec<String>, Status> {
     let mut warnings = Vec::new();
-    if let Some((table, old)) = shell.table().zip(old) {
+    if let Some((table, old)) = api.table().zip(old) {
         for adviser in &table.advisers {
             warnings.extend(adviser.warnings(target, old, new).await?);
         }

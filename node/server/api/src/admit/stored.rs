@@ -28,7 +28,7 @@ use super::{configured, pods};
 use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
 use crate::dial::text;
 use crate::routes::Target;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 use crate::writer::{Address, Writer};
 
 const WORKLOADS: [&Resource; 7] =
@@ -41,8 +41,8 @@ const VERDICT_LIFETIME: Duration = Duration::from_mins(10);
 const VERDICTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The objects of a kind that make pods or are one, without those that a workload has made.
-async fn list(shell: &Shell, resource: &'static Resource) -> Result<Vec<(Target, Arc<Rendered>)>, Stopped> {
-    let mut all = shell.backend.list(resource.kind(), None).await?;
+async fn list(api: &ApiState, resource: &'static Resource) -> Result<Vec<(Target, Arc<Rendered>)>, Stopped> {
+    let mut all = api.backend.list(resource.kind(), None).await?;
     all.retain(|object| object.key.as_ref().is_some_and(|key| key.segments().len() == WORKLOAD_DEPTH));
     let with_target = |object: Arc<Rendered>| {
         let [namespace, name] = ["namespace", "name"].map(|field| text(&object.value["metadata"][field]).into());
@@ -56,9 +56,9 @@ fn awaits_admission(workload: &Value) -> bool {
 }
 
 /// Admits merged templates, until the daemon stops.
-pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
+pub(crate) fn follow(api: Arc<ApiState>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut changes = shell.backend.changes();
+        let mut changes = api.backend.changes();
         // A change of status makes no new template.
         let matters = |change: &ProjectedChange| {
             let is_written = |new: &&Arc<Rendered>| change.old.as_ref().is_none_or(|old| old.heads != new.heads);
@@ -66,7 +66,7 @@ pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
             // No workload is deferred.
             new.is_some_and(|new| new.value.source().is_none() && awaits_admission(&new.value))
         };
-        while let Ok(are_left) = admit_merged(&shell).await {
+        while let Ok(are_left) = admit_merged(&api).await {
             if are_left {
                 sleep(RETRY_AFTER).await;
                 continue;
@@ -83,14 +83,14 @@ pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
 }
 
 /// Returns whether any awaited admission.
-async fn admit_merged(shell: &Arc<Shell>) -> Result<bool, Stopped> {
+async fn admit_merged(api: &Arc<ApiState>) -> Result<bool, Stopped> {
     let mut waiting = Vec::new();
     for resource in WORKLOADS {
-        waiting.extend(list(shell, resource).await?.into_iter().filter(|(_, object)| awaits_admission(&object.value)));
+        waiting.extend(list(api, resource).await?.into_iter().filter(|(_, object)| awaits_admission(&object.value)));
     }
-    if !waiting.is_empty() && shell.backend.is_leader().await {
+    if !waiting.is_empty() && api.backend.is_leader().await {
         for (target, _) in &waiting {
-            if let Err(status) = touch(shell, target).await {
+            if let Err(status) = touch(api, target).await {
                 tracing::debug!(object = ?target.object, why = status.message, "a merged template is not admitted yet");
             }
         }
@@ -98,9 +98,9 @@ async fn admit_merged(shell: &Arc<Shell>) -> Result<bool, Stopped> {
     Ok(!waiting.is_empty())
 }
 
-async fn touch(shell: &Arc<Shell>, Target { resource, object }: &Target) -> Result<(), Status> {
+async fn touch(api: &Arc<ApiState>, Target { resource, object }: &Target) -> Result<(), Status> {
     let address = Address::of(resource, &object.namespace).named(&object.name);
-    Writer::system(shell, MERGE_USER).patch(&address, &json!({})).await.map(drop)
+    Writer::system(api, MERGE_USER).patch(&address, &json!({})).await.map(drop)
 }
 
 /// The verdicts on stored workloads and pods, under the guards that there are now.
@@ -129,18 +129,18 @@ impl Verdicts {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn refresh(&self, shell: &Shell) -> Result<(), Stopped> {
+    async fn refresh(&self, api: &ApiState) -> Result<(), Stopped> {
         let Ok(_alone) = self.judging.try_lock() else { return Ok(()) };
         let mut live = BTreeMap::new();
         for resource in WORKLOADS.into_iter().chain([&PODS]) {
-            let all = list(shell, resource).await?.into_iter().filter(|(_, object)| !has_ended(&object.value));
+            let all = list(api, resource).await?.into_iter().filter(|(_, object)| !has_ended(&object.value));
             live.extend(all.map(|(target, object)| (target.object.clone(), (target, object))));
         }
         self.lock().retain(|name, verdict| live.get(name).is_some_and(|(_, object)| object.heads == verdict.heads));
         for (name, (target, object)) in live {
             if self.lock().get(&name).is_none_or(|verdict| verdict.at.elapsed() > VERDICT_LIFETIME) {
                 // A webhook that does not answer has refused nothing.
-                let refusal = review(shell, &target, &object.value).await.err().filter(|status| status.code < 500);
+                let refusal = review(api, &target, &object.value).await.err().filter(|status| status.code < 500);
                 let refusal = refusal.map(|status| status.message);
                 let is_merged = awaits_admission(&object.value);
                 self.lock()
@@ -158,14 +158,14 @@ fn has_ended(object: &Value) -> bool {
         || elements(&object["status"]["conditions"]).any(is_end)
 }
 
-async fn review(shell: &Shell, target: &Target, object: &Value) -> Result<(), Status> {
+async fn review(api: &ApiState, target: &Target, object: &Value) -> Result<(), Status> {
     if *target.resource == PODS {
         // Policies and webhooks may ask who created it, which is not known any more.
-        let refusal = pods::policy(shell, &target.object.namespace).await?.judge(object).refusal;
+        let refusal = pods::policy(api, &target.object.namespace).await?.judge(object).refusal;
         return refusal.map_or(Ok(()), |why| Err(Status::new(403, "Forbidden", why)));
     }
     let call = Call::of_daemon(MERGE_USER, "skein");
-    let Some(creation) = Creation::of(shell, &call, target, object, true).await? else { return Ok(()) };
+    let Some(creation) = Creation::of(api, &call, target, object, true).await? else { return Ok(()) };
     creation.review(&admitted::shown_template(object)).await
 }
 
@@ -180,16 +180,16 @@ pub struct Unadmitted {
 }
 
 /// All such objects, of every namespace.
-pub fn unadmitted(shell: &Arc<Shell>) -> BoxFuture<'_, Result<Vec<Unadmitted>, Stopped>> {
-    Box::pin(find_unadmitted(shell))
+pub fn unadmitted(api: &Arc<ApiState>) -> BoxFuture<'_, Result<Vec<Unadmitted>, Stopped>> {
+    Box::pin(find_unadmitted(api))
 }
 
-async fn find_unadmitted(shell: &Arc<Shell>) -> Result<Vec<Unadmitted>, Stopped> {
-    let verdicts = shell.verdicts.current_or(std::future::ready(Ok(Verdicts::default()))).await?;
-    let (own_shell, own) = (shell.clone(), verdicts.clone());
-    let work = async move { own.refresh(&own_shell).await };
+async fn find_unadmitted(api: &Arc<ApiState>) -> Result<Vec<Unadmitted>, Stopped> {
+    let verdicts = api.verdicts.current_or(std::future::ready(Ok(Verdicts::default()))).await?;
+    let (own_api, own) = (api.clone(), verdicts.clone());
+    let work = async move { own.refresh(&own_api).await };
     // It goes on after the timeout, and fails only when the daemon stops.
-    let _ = timeout(VERDICTS_TIMEOUT, tokio::spawn(shell.stop.clone().run_until_cancelled_owned(Box::pin(work)))).await;
+    let _ = timeout(VERDICTS_TIMEOUT, tokio::spawn(api.stop.clone().run_until_cancelled_owned(Box::pin(work)))).await;
     let all = verdicts.lock();
     let shown = |(name, Verdict { refusal, is_merged, .. }): (&ApiRef, &Verdict)| Unadmitted {
         object: name.clone(),

@@ -19,13 +19,13 @@ use skein_model::release::Feature;
 use super::{Attributes, Convert, Operation, Version, configured, pods};
 use crate::backend::ApiRef;
 use crate::routes::Target;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 use crate::write::preview::{self, NO_UID};
 use crate::{limits, namespaces};
 
 /// The creation of one of a workload's pods, as a request.
 pub(super) struct Creation<'a> {
-    shell: &'a Shell,
+    api: &'a ApiState,
     call: &'a Call,
     workload: &'a Target,
     maker: Maker<'a>,
@@ -44,7 +44,7 @@ impl Convert for Creation<'_> {
 impl<'a> Creation<'a> {
     /// `None` if the object is no workload.
     pub(super) async fn of(
-        shell: &'a Shell,
+        api: &'a ApiState,
         call: &'a Call,
         workload: &'a Target,
         object: &'a Value,
@@ -69,20 +69,20 @@ impl<'a> Creation<'a> {
             dry_run,
             options: Value::Null,
         };
-        let policy = pods::policy(shell, &namespace).await?;
+        let policy = pods::policy(api, &namespace).await?;
         let pod =
             Target { resource: &PODS, object: ApiRef { kind: PODS.kind(), namespace, name: maker.pod_name().into() } };
-        Ok(Some(Creation { shell, call, workload, maker, pod, policy, attributes }))
+        Ok(Some(Creation { api, call, workload, maker, pod, policy, attributes }))
     }
 
     /// Whether anything but LimitRanges has a say.
     async fn is_guarded(&self) -> Result<bool, Status> {
-        let namespace = super::namespace_of(self.shell, &self.attributes).await?;
-        Ok(!self.policy.allows_all() || configured::now(self.shell).await?.may_concern(&self.attributes, &namespace))
+        let namespace = super::namespace_of(self.api, &self.attributes).await?;
+        Ok(!self.policy.allows_all() || configured::now(self.api).await?.may_concern(&self.attributes, &namespace))
     }
 
     async fn has_limits(&self) -> Result<bool, Status> {
-        Ok(!namespaces::limit_ranges(self.shell, &self.pod.object.namespace).await?.is_empty())
+        Ok(!namespaces::limit_ranges(self.api, &self.pod.object.namespace).await?.is_empty())
     }
 
     /// The Pod of a template, with its defaults and what its account gives it.
@@ -92,7 +92,7 @@ impl<'a> Creation<'a> {
         if let Some(fields) = pod.as_object_mut() {
             defaults::fill(&PODS, fields);
         }
-        preview::give_account(self.shell, &self.pod, &mut pod).await?;
+        preview::give_account(self.api, &self.pod, &mut pod).await?;
         Ok(pod)
     }
 
@@ -100,7 +100,7 @@ impl<'a> Creation<'a> {
     async fn mutate(&self, pod: &mut Value) -> Result<(), Status> {
         let shown = zeros::omitted(PODS.schema, pod);
         let mut changed = shown.clone();
-        if !super::mutate(self.shell, self.call, &self.attributes, &mut changed, &Value::Null, self).await? {
+        if !super::mutate(self.api, self.call, &self.attributes, &mut changed, &Value::Null, self).await? {
             return Ok(());
         }
         zeros::restore(pod, &shown, &mut changed);
@@ -119,13 +119,13 @@ impl<'a> Creation<'a> {
 
     /// Asks all that may refuse the pod. LimitRanges also complete it.
     async fn validate(&self, pod: &mut Value) -> Result<(), Status> {
-        limits::admit(self.shell, &self.pod, None, pod).await?;
+        limits::admit(self.api, &self.pod, None, pod).await?;
         pods::judge(&self.policy, self.call, self.workload, pod).map_err(|why| Status::new(403, "Forbidden", why))?;
         pods::mark(&self.policy, pod);
-        let mut object = preview::created(self.shell, &self.pod, pod.clone(), NO_UID).await?;
+        let mut object = preview::created(self.api, &self.pod, pod.clone(), NO_UID).await?;
         object["metadata"]["generation"] = json!(1);
         let attributes = Attributes { name: self.pod.name().to_owned(), ..self.attributes.clone() };
-        super::validate(self.shell, self.call, &attributes, &zeros::omitted(PODS.schema, &object), &Value::Null, self)
+        super::validate(self.api, self.call, &attributes, &zeros::omitted(PODS.schema, &object), &Value::Null, self)
             .await
     }
 
@@ -155,7 +155,7 @@ impl<'a> Creation<'a> {
             return Err(Status::new(403, "Forbidden", "a webhook has changed a label by which they are selected"));
         }
         let record = Record::new(written, &template);
-        if !self.shell.backend.features().await?.has(Feature::AdmittedTemplates) {
+        if !self.api.backend.features().await?.has(Feature::AdmittedTemplates) {
             let why =
                 "what admission changes in its pods takes effect at its first rollout after all nodes are upgraded";
             self.call.warnings.add((!record.changes_nothing()).then(|| why.to_owned()).into_iter().collect());
@@ -183,7 +183,7 @@ fn template_of(workload: &Value) -> &Value {
 /// # Errors
 /// With the code of whatever refuses its pods.
 pub(crate) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     call: &Call,
     target: &Target,
     (current, replaced): (Option<&Value>, Option<&Value>),
@@ -200,7 +200,7 @@ pub(crate) async fn admit(
         set_record(new, kept);
         return Ok(());
     }
-    let Some(creation) = Creation::of(shell, call, target, new, dry_run).await? else { return Ok(()) };
+    let Some(creation) = Creation::of(api, call, target, new, dry_run).await? else { return Ok(()) };
     let record = match creation.record(new, template_of(same.unwrap_or(new))).await {
         Ok(record) => record,
         // This write did not make the template, and may be the one that scales it down or lets it end.

@@ -13,7 +13,7 @@ use skein_kube::time::rfc3339_micro;
 
 use super::super::access::Caller;
 use super::super::paths;
-use super::super::shell::{Origin, now_ms};
+use super::super::state::{Origin, now_ms};
 
 /// The longest path and user agent that are kept, in characters.
 const TEXT_LIMIT: usize = 512;

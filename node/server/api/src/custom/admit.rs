@@ -13,7 +13,7 @@ impl Convert for Request<'_> {
     fn convert<'a>(&'a self, object: &'a Value, to: &'a Version) -> BoxFuture<'a, Result<Value, Status>> {
         Box::pin(async move {
             let view = self.view.in_version(&to.version).ok_or_else(Status::no_such_resource)?;
-            view.converted(self.shell, object).await
+            view.converted(self.api, object).await
         })
     }
 }
@@ -27,8 +27,8 @@ impl Request<'_> {
         mut object: Value,
         dry_run: bool,
     ) -> Result<Checked, Status> {
-        let (shell, call, served) = (self.shell, self.asked.call, self.served());
-        if !admit::is_needed(shell, call).await? {
+        let (api, call, served) = (self.api, self.asked.call, self.served());
+        if !admit::is_needed(api, call).await? {
             return served.finish(write, live, object);
         }
         let operation = if live.is_some() { Operation::Update } else { Operation::Create };
@@ -37,24 +37,24 @@ impl Request<'_> {
         if self.part == Part::Scale {
             let old = served.scale_or_zero(live.unwrap_or(&object))?;
             let mut scale = served.scale_or_zero(&object)?;
-            admit::mutate(shell, call, &attributes, &mut scale, &old, self).await?;
+            admit::mutate(api, call, &attributes, &mut scale, &old, self).await?;
             let checked = served.finish(write, live, served.with_scale(&object, &scale)?)?;
-            admit::validate(shell, call, &attributes, &scale, &old, self).await?;
+            admit::validate(api, call, &attributes, &scale, &old, self).await?;
             return Ok(checked);
         }
         let old = live.unwrap_or(&Value::Null);
-        admit::mutate(shell, call, &attributes, &mut object, old, self).await?;
+        admit::mutate(api, call, &attributes, &mut object, old, self).await?;
         let checked = served.finish(write, live, object)?;
-        admit::validate(shell, call, &attributes, &checked.object, old, self).await?;
+        admit::validate(api, call, &attributes, &checked.object, old, self).await?;
         Ok(checked)
     }
 
     /// Asks whether an object may be deleted.
     pub(super) async fn admit_deletion(&self, live: &Value, dry_run: bool) -> Result<(), Status> {
-        let (shell, call) = (self.shell, self.asked.call);
+        let (api, call) = (self.api, self.asked.call);
         let attributes = self.attributes(Operation::Delete, text(&live["metadata"]["name"]), dry_run, Value::Null);
-        admit::mutate(shell, call, &attributes, &mut Value::Null, live, self).await?;
-        admit::validate(shell, call, &attributes, &Value::Null, live, self).await
+        admit::mutate(api, call, &attributes, &mut Value::Null, live, self).await?;
+        admit::validate(api, call, &attributes, &Value::Null, live, self).await
     }
 
     fn attributes(&self, operation: Operation, name: &str, dry_run: bool, options: Value) -> Attributes {

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::view::{Source, View, is_missing};
 use crate::backend::{ApiRef, Stopped};
 use crate::dial::Client;
-use crate::shell::Shell;
+use crate::state::ApiState;
 
 /// The definitions at one moment.
 #[derive(Debug, Default)]
@@ -36,13 +36,13 @@ pub(crate) fn matters(object: &ApiRef) -> bool {
 }
 
 /// The current definitions.
-pub async fn now(shell: &Shell) -> Result<Arc<Definitions>, Stopped> {
-    shell.definitions.current_or(read(shell)).await
+pub async fn now(api: &ApiState) -> Result<Arc<Definitions>, Stopped> {
+    api.definitions.current_or(read(api)).await
 }
 
-async fn read(shell: &Shell) -> Result<Definitions, Stopped> {
-    let stored = shell.backend.list(Kind::new(DEFINITION_KIND), None).await?;
-    let mut previous = shell.previous_definitions.lock().unwrap_or_else(PoisonError::into_inner);
+async fn read(api: &ApiState) -> Result<Definitions, Stopped> {
+    let stored = api.backend.list(Kind::new(DEFINITION_KIND), None).await?;
+    let mut previous = api.previous_definitions.lock().unwrap_or_else(PoisonError::into_inner);
     let mut now = Definitions::default();
     for object in stored {
         let name = object.value["metadata"]["name"].as_str().unwrap_or("").to_owned();

@@ -15,7 +15,7 @@ use crate::answer::{Answer, add_warnings, json_answer, status_answer};
 use crate::backend::ApiRef;
 use crate::dial::text;
 use crate::read::{self, Shown};
-use crate::shell::now_ms;
+use crate::state::now_ms;
 use crate::write;
 
 /// An object after a request to delete it.
@@ -47,11 +47,11 @@ impl Request<'_> {
     /// Answers a delete of all objects that a selector selects, with their list. After an error, those before it are gone.
     pub(super) async fn delete_selected(&self, shown: &Shown) -> Result<Answer, Status> {
         let (options, mut items) = (self.delete_options()?, Vec::new());
-        for object in read::selected(self.shell, self.asked, shown.clone(), self.scope()).await? {
+        for object in read::selected(self.api, self.asked, shown.clone(), self.scope()).await? {
             let deleted = self.delete(&self.object(text(&object.value["metadata"]["name"])), &options).await?;
             items.extend(deleted.map(|deleted| deleted.object));
         }
-        let (kind, version) = (&self.served().definition().names.list_kind, self.shell.hub.version().to_string());
+        let (kind, version) = (&self.served().definition().names.list_kind, self.api.hub.version().to_string());
         let list = json!({
             "apiVersion": self.served().api_version(), "kind": kind, "metadata": {"resourceVersion": version}, "items": items,
         });
@@ -65,7 +65,7 @@ impl Request<'_> {
             if let Attempt::Done(deleted) = self.try_to_delete(object, &current, options).await? {
                 return Ok(Some(deleted));
             }
-            write::until_shown_again(self.shell, object, Some(&current.rendered.heads)).await?;
+            write::until_shown_again(self.api, object, Some(&current.rendered.heads)).await?;
         }
         Err(self.served().conflict(&object.name))
     }
@@ -77,7 +77,7 @@ impl Request<'_> {
         options: &DeleteOptions,
     ) -> Result<Attempt<Deleted>, Status> {
         self.check_preconditions(object, rendered, options.uid.as_deref(), options.resource_version.as_deref())?;
-        let live = self.view.show_even_missing(self.shell, rendered).await?;
+        let live = self.view.show_even_missing(self.api, rendered).await?;
         self.admit_deletion(&live, options.dry_run).await?;
         let is_marked = live["metadata"]["deletionTimestamp"].is_string();
         let mut finalizers: Vec<&str> = elements(&live["metadata"]["finalizers"]).map(text).collect();

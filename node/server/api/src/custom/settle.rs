@@ -23,7 +23,7 @@ use super::{Request, View, catalog};
 use crate::answer::refused_otherwise;
 use crate::backend::ApiRef;
 use crate::routes::ApiRequest;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 use crate::write;
 use skein_kube::query::Query;
 
@@ -37,24 +37,24 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 const AT_ONCE: usize = 16;
 
 /// Settles the objects that this node coordinates, until the daemon stops.
-pub(crate) fn run(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
+pub(crate) fn run(api: Arc<ApiState>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut failed: BTreeMap<ObjectKey, Instant> = BTreeMap::new();
         loop {
             sleep(LOOK_EVERY).await;
             // This also ends the watches of definitions that have changed.
-            let Ok(definitions) = catalog::now(&shell).await else { return };
+            let Ok(definitions) = catalog::now(&api).await else { return };
             if definitions.catalog.definitions().next().is_none() {
                 continue;
             }
-            let Ok(unsettled) = shell.backend.unsettled().await else { return };
+            let Ok(unsettled) = api.backend.unsettled().await else { return };
             failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
             let mut attempts = Vec::new();
             for stored in unsettled.into_iter().filter(|stored| !failed.contains_key(stored.key())) {
                 // Without its definition it is dormant, and is settled when that returns.
                 let Some(view) = definitions.stored(stored.key().kind()) else { continue };
-                let shell = shell.clone();
-                attempts.push(async move { (stored.key().clone(), settle(&shell, &view, &stored, false).await) });
+                let api = api.clone();
+                attempts.push(async move { (stored.key().clone(), settle(&api, &view, &stored, false).await) });
             }
             for (key, outcome) in stream::iter(attempts).buffer_unordered(AT_ONCE).collect::<Vec<_>>().await {
                 if let Err(status) = outcome {
@@ -68,7 +68,7 @@ pub(crate) fn run(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
 
 /// Settles an object, unless another write comes first. Returns whether an edit was not kept.
 pub(super) fn settle<'a>(
-    shell: &'a Arc<Shell>,
+    api: &'a Arc<ApiState>,
     view: &'a View,
     stored: &'a Stored,
     cannot_wait: bool,
@@ -77,7 +77,7 @@ pub(super) fn settle<'a>(
         let (key, call) = (stored.key(), Call::of_daemon(MERGE_USER, MANAGER));
         let asked = ApiRequest { call: &call, query: Query::default(), accept: "", fields: Ok(Default::default()) };
         let (namespace, name) = (key.namespace().unwrap_or("").into(), key.name().into());
-        let mut request = Request { shell, asked: &asked, view: view.clone(), namespace, name, part: Part::Whole };
+        let mut request = Request { api, asked: &asked, view: view.clone(), namespace, name, part: Part::Whole };
         let source = view.served.definition().source().clone();
         let schema = |api_version: &str| {
             let mut versions = source["spec"]["versions"].as_array().into_iter().flatten();
@@ -99,7 +99,7 @@ pub(super) fn settle<'a>(
         };
         let (edits, loses) = settlement.edits(verdict).map_err(|error| request.not_stored(key.name(), &error))?;
         let op = WriteOp::Edit { key: key.clone(), edits, if_heads: Some(stored.heads().to_vec()) };
-        match write::submit(shell, &asked, op, Operation::Update).await? {
+        match write::submit(api, &asked, op, Operation::Update).await? {
             Ok(_) => Ok(loses),
             Err(WriteError::Conflict(_) | WriteError::NotFound(_)) => Ok(false),
             Err(error) => Err(refused_otherwise(&error)),
@@ -113,12 +113,12 @@ impl Request<'_> {
         let object = ApiRef { kind: self.view.kind(), namespace: self.namespace.clone(), name: self.name.clone() };
         let mut live = [stored.render().map_err(|missing| self.not_stored(&self.name, &missing.into()))?];
         // The metadata that follows from the key is the same in whatever version is shown.
-        let shown = self.shell.backend.get(object).await?;
+        let shown = self.api.backend.get(object).await?;
         let shown = shown.ok_or_else(|| Status::unavailable("it is not shown yet", 1))?;
         for field in ["name", "namespace", "uid", "creationTimestamp"] {
             shown.value["metadata"].get(field).inspect(|value| live[0]["metadata"][field] = (*value).clone());
         }
-        self.view.show_all(self.shell, &mut live).await?;
+        self.view.show_all(self.api, &mut live).await?;
         let ([live], has_status) = (live, self.served().version().has_status);
         let mut draft = proposal.clone();
         draft["metadata"] = live["metadata"].clone();

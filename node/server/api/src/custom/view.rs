@@ -16,7 +16,7 @@ use super::catalog;
 use crate::answer::set_version;
 use crate::backend::Rendered;
 use crate::dial::{Client, text};
-use crate::shell::Shell;
+use crate::state::ApiState;
 use crate::write::random_bytes;
 
 /// How long a conversion webhook may take, in seconds, as in Kubernetes.
@@ -85,17 +85,17 @@ impl View {
     }
 
     /// One object, with its resourceVersion.
-    pub(super) async fn show(&self, shell: &Shell, object: &Rendered) -> Result<Value, Status> {
+    pub(super) async fn show(&self, api: &ApiState, object: &Rendered) -> Result<Value, Status> {
         self.check_present(&object.value)?;
-        self.show_even_missing(shell, object).await
+        self.show_even_missing(api, object).await
     }
 
     /// The same, but of an object whose content is not here its metadata.
-    pub(super) async fn show_even_missing(&self, shell: &Shell, object: &Rendered) -> Result<Value, Status> {
+    pub(super) async fn show_even_missing(&self, api: &ApiState, object: &Rendered) -> Result<Value, Status> {
         let mut shown = [(*object.value).clone()];
-        self.show_all(shell, &mut shown).await?;
+        self.show_all(api, &mut shown).await?;
         let [mut shown] = shown;
-        set_version(&mut shown, shell.hub.version_of(object));
+        set_version(&mut shown, api.hub.version_of(object));
         Ok(shown)
     }
 
@@ -103,7 +103,7 @@ impl View {
     ///
     /// # Errors
     /// 500 when the conversion webhook fails.
-    pub(crate) async fn show_all(&self, shell: &Shell, objects: &mut [Value]) -> Result<(), Status> {
+    pub(crate) async fn show_all(&self, api: &ApiState, objects: &mut [Value]) -> Result<(), Status> {
         // A status that was written in another version than the body is converted apart from it.
         let (mut places, mut statuses) = (Vec::new(), Vec::new());
         for (place, object) in objects.iter_mut().enumerate() {
@@ -124,20 +124,20 @@ impl View {
             for object in all.iter_mut() {
                 self.of_object(object).inspect(|stored| stored.served.show(object));
             }
-            self.convert(shell, all).await?;
+            self.convert(api, all).await?;
         }
         for (place, mut copy) in places.into_iter().zip(statuses) {
             objects[place]["status"] = copy["status"].take();
         }
         if self.served.is_definitions() {
-            let definitions = catalog::now(shell).await?;
+            let definitions = catalog::now(api).await?;
             objects.iter_mut().for_each(|object| object["status"] = definitions.catalog.status(object));
         }
         Ok(())
     }
 
     /// Converts the objects of other versions into this one.
-    pub(super) async fn convert(&self, shell: &Shell, objects: &mut [Value]) -> Result<(), Status> {
+    pub(super) async fn convert(&self, api: &ApiState, objects: &mut [Value]) -> Result<(), Status> {
         let version = self.served.api_version();
         let mut others: Vec<&mut Value> = objects.iter_mut().filter(|it| it["apiVersion"] != version).collect();
         let Some(converter) = self.source.as_ref().and_then(|source| source.converter.as_ref()) else {
@@ -148,7 +148,7 @@ impl View {
             let uid = hex::encode(random_bytes::<16>()?);
             let sent: Vec<&Value> = batch.iter().map(|object| &**object).collect();
             let review = conversion::request(&self.served, &uid, &sent);
-            let answer = converter.post(shell, &review, CONVERSION_TIMEOUT_S).await;
+            let answer = converter.post(api, &review, CONVERSION_TIMEOUT_S).await;
             let answer = answer.map_err(|error| conversion::failed(&self.served, &error.to_string()))?;
             let converted = conversion::response(&self.served, &uid, &sent, &answer)?;
             batch.iter_mut().zip(converted).for_each(|(object, converted)| **object = converted);
@@ -157,9 +157,9 @@ impl View {
     }
 
     /// One object of another version in this one.
-    pub(super) async fn converted(&self, shell: &Shell, object: &Value) -> Result<Value, Status> {
+    pub(super) async fn converted(&self, api: &ApiState, object: &Value) -> Result<Value, Status> {
         let mut one = [object.clone()];
-        self.convert(shell, &mut one).await?;
+        self.convert(api, &mut one).await?;
         let [one] = one;
         Ok(one)
     }

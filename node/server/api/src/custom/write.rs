@@ -26,7 +26,7 @@ use super::Request;
 use crate::answer::{Answer, refused_otherwise};
 use crate::backend::{ApiRef, Rendered};
 use crate::dial::text;
-use crate::shell::now_ms;
+use crate::state::now_ms;
 use crate::{access, quotas, write};
 
 /// How often a write is tried that loses races. Each loss is another write's success, so this bounds the clients of one object.
@@ -100,14 +100,14 @@ impl Request<'_> {
                 }
                 None => return Err(self.served().not_found(&self.name)),
                 Some(current) => {
-                    let live = self.view.show(self.shell, &current.rendered).await?;
+                    let live = self.view.show(self.api, &current.rendered).await?;
                     let draft = if is_patch {
                         self.served().patch(&write, Some(&live), body)?
                     } else {
                         self.served().replace(&write, &live, body)?
                     };
                     let version = draft.resource_version.as_deref();
-                    if race == 1 && write::wait_to_see(self.shell, &object, &current.rendered, version).await? {
+                    if race == 1 && write::wait_to_see(self.api, &object, &current.rendered, version).await? {
                         continue;
                     }
                     self.check_preconditions(&object, &current.rendered, draft.uid.as_deref(), version)?;
@@ -117,7 +117,7 @@ impl Request<'_> {
             if let Attempt::Done(answer) = attempt {
                 return Ok(answer);
             }
-            write::until_shown_again(self.shell, &object, current.as_ref().map(|it| it.stored.heads())).await?;
+            write::until_shown_again(self.api, &object, current.as_ref().map(|it| it.stored.heads())).await?;
         }
         Err(self.served().conflict(&self.name))
     }
@@ -126,13 +126,13 @@ impl Request<'_> {
     pub(super) async fn current(&self, object: &ApiRef) -> Result<Option<Current>, Status> {
         let mut has_new_conflicts = false;
         for _ in 0..RACES_LIMIT {
-            let Some((rendered, stored)) = self.shell.backend.custom(object.clone()).await? else { return Ok(None) };
+            let Some((rendered, stored)) = self.api.backend.custom(object.clone()).await? else { return Ok(None) };
             if stored.is_unsettled() && self.asked.call.method != axum::http::Method::DELETE {
-                has_new_conflicts |= super::settle::settle(self.shell, &self.view, &stored, true).await?;
+                has_new_conflicts |= super::settle::settle(self.api, &self.view, &stored, true).await?;
             } else if rendered.heads == stored.heads() || stored.is_unsettled() {
                 return Ok(Some(Current { rendered, stored, has_new_conflicts }));
             }
-            write::until_shown_again(self.shell, object, Some(&rendered.heads)).await?;
+            write::until_shown_again(self.api, object, Some(&rendered.heads)).await?;
         }
         Err(self.served().conflict(&object.name))
     }
@@ -148,7 +148,7 @@ impl Request<'_> {
         if let Some(uid) = uid.filter(|uid| *uid != found) {
             return Err(self.served().uid_conflict(&object.name, uid, found));
         }
-        match write::is_current(self.shell, object, current, version)? {
+        match write::is_current(self.api, object, current, version)? {
             Some(false) => Err(self.served().conflict(&object.name)),
             Some(true) | None => Ok(()),
         }
@@ -160,20 +160,20 @@ impl Request<'_> {
         let (group, resource) = (definition.group.as_str(), definition.names.plural.as_str());
         let (namespace, name) = (&*self.namespace, &*self.name);
         let action = Action::Resource { verb: "create", group, resource, subresource: "", namespace, name };
-        access::permit(self.shell, &self.asked.call.caller.user, &action).await
+        access::permit(self.api, &self.asked.call.caller.user, &action).await
     }
 
     async fn store_new(&self, write: &Write<'_>, draft: Draft, dry_run: bool) -> Result<Attempt<Answer>, Status> {
-        let (shell, kind) = (self.shell, self.view.kind());
+        let (api, kind) = (self.api, self.view.kind());
         self.check_release().await?;
         let namespace = match self.scope() {
-            Some(namespace) => Some(write::namespace(shell, &namespace, |why| self.served().forbidden("", why)).await?),
+            Some(namespace) => Some(write::namespace(api, &namespace, |why| self.served().forbidden("", why)).await?),
             None => None,
         };
         let checked = self.admit(write, None, draft.object, dry_run).await?;
         let (mut new, mut warnings) = (checked.object, [draft.warnings, checked.warnings].concat());
         let object = self.object(text(&new["metadata"]["name"]));
-        let _turn = quotas::admit_custom(shell, &object, |why| self.served().forbidden(&object.name, why)).await?;
+        let _turn = quotas::admit_custom(api, &object, |why| self.served().forbidden(&object.name, why)).await?;
         let name = match namespace {
             Some(namespace) => namespace.name_of_child(&kind, &object.name),
             None => NameKey::root(&kind, &object.name),
@@ -186,10 +186,10 @@ impl Request<'_> {
             };
             warnings.extend(reply.warnings);
             new = shown.ok_or_else(|| self.served().not_found(&object.name))?;
-        } else if shell.backend.get(object).await?.is_some() {
+        } else if api.backend.get(object).await?.is_some() {
             return Ok(Attempt::LostRace);
         } else {
-            write::check_state_limit(shell, self.asked, &op).await?;
+            write::check_state_limit(api, self.asked, &op).await?;
             self.served().show(&mut new);
             new["metadata"]["creationTimestamp"] = rfc3339(now_ms()).into();
             new["metadata"]["generation"] = json!(1);
@@ -221,7 +221,7 @@ impl Request<'_> {
         let is_change = is_finished || !edits.is_empty();
         let op = if is_finished { WriteOp::Delete { key, if_heads } } else { WriteOp::Edit { key, edits, if_heads } };
         if dry_run {
-            write::check_state_limit(self.shell, self.asked, &op).await?;
+            write::check_state_limit(self.api, self.asked, &op).await?;
             let [before, after] = [live, &new].map(|it| stored::body_of(it, self.served().version().has_status));
             let generation = live["metadata"]["generation"].as_u64().unwrap_or(0) + u64::from(before != after);
             new["metadata"]["generation"] = generation.into();
@@ -243,7 +243,7 @@ impl Request<'_> {
         ends_conflicts: bool,
     ) -> Result<Vec<skein_crdt_state::Edit>, Status> {
         let storage = self.view.storage();
-        let converted = storage.converted(self.shell, new).await?;
+        let converted = storage.converted(self.api, new).await?;
         let has_status = storage.served.version().has_status;
         let edits = stored.edits(&stored::Write { old, new, stored: &converted, has_status, ends_conflicts });
         edits.map_err(|error| self.not_stored(stored.key().name(), &error))
@@ -266,8 +266,8 @@ impl Request<'_> {
     ) -> Result<Attempt<(WriteReply, Option<Value>)>, Status> {
         let operation = if is_apply(self.asked.content_type()) { Operation::Apply } else { Operation::Update };
         let (before, is_deletion) = (op.if_heads().map(<[_]>::to_vec), matches!(op, WriteOp::Delete { .. }));
-        let mut changes = self.shell.backend.changes();
-        let reply = match write::submit(self.shell, self.asked, op, operation).await? {
+        let mut changes = self.api.backend.changes();
+        let reply = match write::submit(self.api, self.asked, op, operation).await? {
             Ok(reply) if is_deletion => return Ok(Attempt::Done((reply, None))),
             Ok(reply) => reply,
             Err(WriteError::AlreadyExists(_) | WriteError::Conflict(_) | WriteError::NotFound(_)) => {
@@ -291,10 +291,10 @@ impl Request<'_> {
         };
         let shown = match timeout(SHOWN_WAIT, written).await {
             Ok(Some(shown)) => Some(shown),
-            Ok(None) | Err(_) => self.shell.backend.get(object.clone()).await?,
+            Ok(None) | Err(_) => self.api.backend.get(object.clone()).await?,
         };
         let shown = match shown.filter(|it| it.key.as_ref() == Some(&reply.key)) {
-            Some(shown) => Some(self.view.show_even_missing(self.shell, &shown).await?),
+            Some(shown) => Some(self.view.show_even_missing(self.api, &shown).await?),
             None => None,
         };
         Ok(Attempt::Done((reply, shown)))
@@ -302,10 +302,10 @@ impl Request<'_> {
 
     /// Earlier releases neither decide such writes nor know such owners.
     async fn check_release(&self) -> Result<(), Status> {
-        if !self.served().is_definitions() || self.shell.backend.features().await?.has(Feature::CustomKinds) {
+        if !self.served().is_definitions() || self.api.backend.features().await?.has(Feature::CustomKinds) {
             return Ok(());
         }
-        let behind = self.shell.backend.outdated_members().await?;
+        let behind = self.api.backend.outdated_members().await?;
         let next = if behind.is_empty() { "try again".to_owned() } else { format!("upgrade {}", behind.join(", ")) };
         Err(Status::unavailable(
             format!("custom kinds need all nodes to have agreed on this release of skein; {next}"),

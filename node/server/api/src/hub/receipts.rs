@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use crate::shell::{Call, Origin};
+use crate::state::{Call, Origin};
 
 /// How many are remembered. A client whose last one was forgotten lists again, unless it has had a bookmark since.
 const RECEIPTS_LIMIT: usize = 8 * super::LOG_LIMIT;

@@ -20,7 +20,7 @@ use crate::access;
 use crate::answer::{Answer, json_answer};
 use crate::read::{self, Shown};
 use crate::routes::{ApiRequest, Target};
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 /// Which gone pod is meant.
 #[derive(Debug)]
@@ -56,15 +56,15 @@ pub(crate) fn is_asked(call: &Call, resource: &Resource) -> bool {
 ///
 /// # Errors
 /// When the daemon stops.
-pub async fn may_read(shell: &Shell, call: &Call, namespace: &str, pod: &str) -> Result<bool, Status> {
+pub async fn may_read(api: &ApiState, call: &Call, namespace: &str, pod: &str) -> Result<bool, Status> {
     let (user, action) = (&call.caller.user, access::on_object(&PODS, "get", namespace, pod, Some(Subresource::Log)));
-    Ok(user.is_master() || shell.known.now(&*shell.backend).await?.policy.allows(user, &action).is_some())
+    Ok(user.is_master() || api.known.now(&*api.backend).await?.policy.allows(user, &action).is_some())
 }
 
-async fn find(shell: &Shell, call: &Call, namespace: &Arc<str>, wanted: Wanted) -> Result<Option<Value>, Status> {
+async fn find(api: &ApiState, call: &Call, namespace: &Arc<str>, wanted: Wanted) -> Result<Option<Value>, Status> {
     let name = if let Wanted::Named(name) = &wanted { name.as_str() } else { "" };
-    let is_allowed = may_read(shell, call, namespace, name).await?;
-    let Some(source) = shell.table().and_then(|table| table.gone_pods.clone()).filter(|_| is_allowed) else {
+    let is_allowed = may_read(api, call, namespace, name).await?;
+    let Some(source) = api.table().and_then(|table| table.gone_pods.clone()).filter(|_| is_allowed) else {
         return Ok(None);
     };
     let Found { outline, warnings } = source.find(namespace.clone(), wanted).await?;
@@ -72,46 +72,46 @@ async fn find(shell: &Shell, call: &Call, namespace: &Arc<str>, wanted: Wanted) 
     Ok(outline)
 }
 
-async fn named(shell: &Shell, call: &Call, target: &Target) -> Result<Value, Status> {
-    let found = find(shell, call, &target.object.namespace, Wanted::Named(target.name().to_owned())).await?;
+async fn named(api: &ApiState, call: &Call, target: &Target) -> Result<Value, Status> {
+    let found = find(api, call, &target.object.namespace, Wanted::Named(target.name().to_owned())).await?;
     found.ok_or_else(|| Status::not_found(&PODS, target.name()))
 }
 
-pub(crate) async fn get(shell: &Shell, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
-    if shell.backend.get(target.object.clone()).await?.is_some() {
-        return read::get(shell, asked, target).await;
+pub(crate) async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+    if api.backend.get(target.object.clone()).await?.is_some() {
+        return read::get(api, asked, target).await;
     }
-    Ok(json_answer(StatusCode::OK, &named(shell, asked.call, target).await?))
+    Ok(json_answer(StatusCode::OK, &named(api, asked.call, target).await?))
 }
 
 pub(crate) async fn list(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
     if let Some((namespace, selector)) = namespace.as_ref().zip(asked.query.get("labelSelector"))
-        && let Some(pod) = find(shell, asked.call, namespace, Wanted::Selected(selector.to_owned())).await?
+        && let Some(pod) = find(api, asked.call, namespace, Wanted::Selected(selector.to_owned())).await?
     {
         return Ok(json_answer(
             StatusCode::OK,
             &json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": [pod]}),
         ));
     }
-    read::list(shell, asked, Shown::BuiltIn(&PODS), namespace).await
+    read::list(api, asked, Shown::BuiltIn(&PODS), namespace).await
 }
 
-pub(crate) async fn log(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub(crate) async fn log(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let (call, query) = (asked.call, &asked.query);
-    let Some(pod) = shell.backend.get(target.object.clone()).await? else {
-        let outline = named(shell, call, target).await?;
+    let Some(pod) = api.backend.get(target.object.clone()).await? else {
+        let outline = named(api, call, target).await?;
         call.warnings.add(vec![format!("pod {} is gone; these are its last lines", target.name())]);
-        return super::serve(shell, call, &outline, query).await;
+        return super::serve(api, call, &outline, query).await;
     };
     if query.flag("previous")?
         && let Some(slot) = pod.key.clone()
         && let container = super::container(&pod.value, query)?
         && !has_restarted(&pod.value, &container)
-        && let Some(outline) = find(shell, call, &target.object.namespace, Wanted::Earlier { slot, container }).await?
+        && let Some(outline) = find(api, call, &target.object.namespace, Wanted::Earlier { slot, container }).await?
         && let Some(name) = outline["metadata"]["name"].as_str()
     {
         call.warnings
@@ -119,9 +119,9 @@ pub(crate) async fn log(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Tar
         let others =
             call.uri.query().into_iter().flat_map(|text| text.split('&')).filter(|it| !it.starts_with("previous="));
         let query = Query::parse(Some(&Vec::from_iter(others).join("&")))?;
-        return super::serve(shell, call, &outline, &query).await;
+        return super::serve(api, call, &outline, &query).await;
     }
-    super::serve(shell, call, &pod.value, query).await
+    super::serve(api, call, &pod.value, query).await
 }
 
 fn has_restarted(pod: &Value, container: &str) -> bool {

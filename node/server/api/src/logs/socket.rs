@@ -11,7 +11,7 @@ use skein_kube::status::Status;
 use crate::answer::Answer;
 use crate::backend::LogStream;
 use crate::sessions::channels::close;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 /// The subprotocols. A client that names none gets the first.
 const BINARY: &str = "binary.k8s.io";
@@ -34,8 +34,8 @@ pub(super) async fn agree(call: &Call) -> Result<Option<WebSocketUpgrade>, Statu
 }
 
 /// Answers with the upgrade, and sends the log in a task of its own.
-pub(super) fn serve(shell: &Shell, upgrade: WebSocketUpgrade, log: LogStream) -> Answer {
-    let (stop, tasks) = (shell.stop.clone(), shell.session_tasks.clone());
+pub(super) fn serve(api: &ApiState, upgrade: WebSocketUpgrade, log: LogStream) -> Answer {
+    let (stop, tasks) = (api.stop.clone(), api.session_tasks.clone());
     upgrade.on_upgrade(move |socket| {
         tasks.track_future(async move {
             tokio::select! {

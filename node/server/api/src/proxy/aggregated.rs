@@ -34,7 +34,7 @@ use crate::admit::configured::{self, is_built_in};
 use crate::answer::Answer;
 use crate::backend::Stopped;
 use crate::dial::{self, ServicePort, Unanswered, text};
-use crate::shell::{Call, Shell, now_ms};
+use crate::state::{ApiState, Call, now_ms};
 use crate::writer::{Address, Writer};
 
 /// How often each server is asked for its resources, and how long it may take.
@@ -54,11 +54,11 @@ fn is_remote(api_service: &Value) -> bool {
 ///
 /// # Errors
 /// When the daemon stops.
-pub async fn groups(shell: &Shell) -> Result<Vec<Extra>, Stopped> {
-    let configured = configured::now(shell).await?;
+pub async fn groups(api: &ApiState) -> Result<Vec<Extra>, Stopped> {
+    let configured = configured::now(api).await?;
     let mut all: Vec<&Value> = configured.api_services.iter().map(|one| &**one).filter(|one| is_remote(one)).collect();
     all.sort_by_key(|one| std::cmp::Reverse(one["spec"]["versionPriority"].as_i64()));
-    let discovered = shell.discovered.lock().unwrap_or_else(PoisonError::into_inner);
+    let discovered = api.discovered.lock().unwrap_or_else(PoisonError::into_inner);
     let extra = |one: &Value| {
         let resources = discovered.get(text(&one["metadata"]["name"]));
         Extra {
@@ -72,28 +72,28 @@ pub async fn groups(shell: &Shell) -> Result<Vec<Extra>, Stopped> {
 }
 
 /// Answers a request below the group and version of an APIService; `None` for all others.
-pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Option<Answer>, Status> {
+pub(super) async fn serve(api: &Arc<ApiState>, call: &Call) -> Result<Option<Answer>, Status> {
     let Some((group, rest)) = call.path().strip_prefix("/apis/").and_then(|rest| rest.split_once('/')) else {
         return Ok(None);
     };
     let version = rest.split_once('/').map_or(rest, |(version, _)| version);
-    let configured = configured::now(shell).await?;
+    let configured = configured::now(api).await?;
     for one in &configured.api_services {
         if text(&one["spec"]["group"]) == group && text(&one["spec"]["version"]) == version && is_remote(one) {
-            return forward(shell, call, &one["spec"]).await.map(Some);
+            return forward(api, call, &one["spec"]).await.map(Some);
         }
     }
     Ok(None)
 }
 
-fn forward<'a>(shell: &'a Arc<Shell>, call: &'a Call, spec: &'a Value) -> BoxFuture<'a, Result<Answer, Status>> {
+fn forward<'a>(api: &'a Arc<ApiState>, call: &'a Call, spec: &'a Value) -> BoxFuture<'a, Result<Answer, Status>> {
     Box::pin(async move {
         let parts = call.path().split('/').skip(4).map(decode_part).collect::<Result<Vec<String>, Status>>()?;
         let watches = Query::parse(call.uri.query())?.flag("watch")?;
         let action = action_of(call, text(&spec["group"]), &parts, watches);
-        access::permit(shell, &call.caller.user, &action).await?;
-        let relay = Relay::begin(shell, call)?;
-        let (connection, host) = connect(shell, spec).await.map_err(unreachable)?;
+        access::permit(api, &call.caller.user, &action).await?;
+        let relay = Relay::begin(api, call)?;
+        let (connection, host) = connect(api, spec).await.map_err(unreachable)?;
         let mut request = relay.request(&host, call.uri.path_and_query().map_or("/", |whole| whole.as_str()))?;
         name_user(&mut request, &call.caller.user).map_err(unreachable)?;
         relay.send(connection, request, None).await
@@ -126,12 +126,11 @@ fn name_user(request: &mut Request<Bytes>, user: &User) -> Result<(), header::In
 }
 
 /// A connection that has shown the API's certificate, and the `Host` to ask for.
-async fn connect(shell: &Shell, spec: &Value) -> Result<(Connection, String), Unanswered> {
+async fn connect(api: &ApiState, spec: &Value) -> Result<(Connection, String), Unanswered> {
     let service = ServicePort::of(&spec["service"]);
-    let connection = service.connect(shell).await?;
-    let own =
-        skein_pki::client::issue(&shell.identity.secrets(), FRONT_PROXY_USER, None, now_ms() / 1000, CERTIFICATE_S)
-            .map_err(|error| DialError::Certificates(error.to_string()))?;
+    let connection = service.connect(api).await?;
+    let own = skein_pki::client::issue(&api.identity.secrets(), FRONT_PROXY_USER, None, now_ms() / 1000, CERTIFICATE_S)
+        .map_err(|error| DialError::Certificates(error.to_string()))?;
     let bundle = dial::bundle(spec)?;
     let trust = if spec["insecureSkipTLSVerify"] == true { Trust::Anyone } else { Trust::Bundle(&bundle) };
     let (tls, host) = (Tls::new(trust, Some((own.certificate.as_str(), own.key.as_str())))?, service.host());
@@ -139,10 +138,10 @@ async fn connect(shell: &Shell, spec: &Value) -> Result<(Connection, String), Un
 }
 
 /// Keeps the servers' resources and conditions up to date, for as long as the daemon runs.
-pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
+pub(crate) fn follow(api: Arc<ApiState>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut changes = shell.backend.changes();
-        while probe_all(&shell).await.is_ok() {
+        let mut changes = api.backend.changes();
+        while probe_all(&api).await.is_ok() {
             let changed = async {
                 loop {
                     match changes.recv().await {
@@ -160,11 +159,11 @@ pub(crate) fn follow(shell: Arc<Shell>) -> BoxFuture<'static, ()> {
     })
 }
 
-async fn probe_all(shell: &Arc<Shell>) -> Result<(), Stopped> {
-    let configured = configured::now(shell).await?;
+async fn probe_all(api: &Arc<ApiState>) -> Result<(), Stopped> {
+    let configured = configured::now(api).await?;
     let mut probes = Vec::new();
     for one in &configured.api_services {
-        probes.push(timeout(PROBE_WAIT, probe(shell, one)));
+        probes.push(timeout(PROBE_WAIT, probe(api, one)));
     }
     let (mut discovered, mut conditions) = (BTreeMap::new(), Vec::new());
     for (one, found) in configured.api_services.iter().zip(join_all(probes).await) {
@@ -172,21 +171,21 @@ async fn probe_all(shell: &Arc<Shell>) -> Result<(), Stopped> {
         conditions.extend(changed_condition(one, found.as_ref().err()).map(|condition| (name, condition)));
         discovered.extend(found.ok().map(|resources| (name.to_owned(), resources)));
     }
-    *shell.discovered.lock().unwrap_or_else(PoisonError::into_inner) = discovered;
+    *api.discovered.lock().unwrap_or_else(PoisonError::into_inner) = discovered;
     for (name, condition) in conditions {
-        if shell.backend.is_leader().await {
-            write_condition(shell, name, &condition).await;
+        if api.backend.is_leader().await {
+            write_condition(api, name, &condition).await;
         }
     }
     Ok(())
 }
 
-async fn probe(shell: &Shell, api_service: &Value) -> Result<Vec<Value>, Unanswered> {
+async fn probe(api: &ApiState, api_service: &Value) -> Result<Vec<Value>, Unanswered> {
     if !is_remote(api_service) {
         return Ok(Vec::new());
     }
     let spec = &api_service["spec"];
-    let (connection, host) = connect(shell, spec).await?;
+    let (connection, host) = connect(api, spec).await?;
     let request = Request::get(format!("/apis/{}/{}", text(&spec["group"]), text(&spec["version"])))
         .header(header::HOST, host)
         .header(header::ACCEPT, "application/json")
@@ -218,10 +217,10 @@ fn changed_condition(api_service: &Value, failure: Option<&Unanswered>) -> Optio
 }
 
 /// A failure is logged, and tried again after the next probe.
-async fn write_condition(shell: &Arc<Shell>, name: &str, condition: &Value) {
+async fn write_condition(api: &Arc<ApiState>, name: &str, condition: &Value) {
     let address = Address::of(&API_SERVICES, "").named(name).status();
     if let Err(error) =
-        Writer::daemon(shell, "skein").patch(&address, &json!({"status": {"conditions": [condition]}})).await
+        Writer::daemon(api, "skein").patch(&address, &json!({"status": {"conditions": [condition]}})).await
     {
         tracing::warn!(api_service = name, %error, "the condition of an APIService could not be written");
     }

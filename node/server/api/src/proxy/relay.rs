@@ -16,14 +16,14 @@ use skein_kube::status::Status;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::answer::{Answer, too_many};
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 /// The longest page whose links are rewritten, in bytes. A longer one is refused.
 const PAGE_LIMIT: usize = 8 << 20;
 
 /// One request on its way. It counts as a session.
 pub(super) struct Relay<'a> {
-    shell: &'a Arc<Shell>,
+    api: &'a Arc<ApiState>,
     call: &'a Call,
     /// The client's connection, if it wants another protocol.
     upgrade: Option<OnUpgrade>,
@@ -35,11 +35,11 @@ pub(super) fn unreachable(why: impl std::fmt::Display) -> Status {
 }
 
 impl<'a> Relay<'a> {
-    pub(super) fn begin(shell: &'a Arc<Shell>, call: &'a Call) -> Result<Self, Status> {
+    pub(super) fn begin(api: &'a Arc<ApiState>, call: &'a Call) -> Result<Self, Status> {
         let busy = |_| too_many("too many sessions are open through this peer; try again later, or ask another one", 1);
-        let permit = shell.sessions.clone().try_acquire_owned().map_err(busy)?;
+        let permit = api.sessions.clone().try_acquire_owned().map_err(busy)?;
         let upgrade = call.upgrade.clone().filter(|_| call.headers.contains_key(header::UPGRADE));
-        Ok(Relay { shell, call, upgrade, permit })
+        Ok(Relay { api, call, upgrade, permit })
     }
 
     /// The client's request, for another host and path.
@@ -59,11 +59,11 @@ impl<'a> Relay<'a> {
         mount: Option<Mount<'_>>,
     ) -> Result<Answer, Status> {
         let mut response = crate::outbound::exchange(connection, request).await.map_err(unreachable)?;
-        let over = until_over(self.shell.clone(), self.call, self.permit);
+        let over = until_over(self.api.clone(), self.call, self.permit);
         let upgrade = self.upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
         let (code, mut kept) = (response.status(), headers::end_to_end(response.headers(), upgrade.is_some()));
         if let Some(client) = upgrade {
-            self.shell.session_tasks.spawn(join(client, hyper::upgrade::on(&mut response), over));
+            self.api.session_tasks.spawn(join(client, hyper::upgrade::on(&mut response), over));
             return Ok(answer(code, kept, Body::empty()));
         }
         let location = kept.get(header::LOCATION).and_then(|value| mount?.url(value.to_str().ok()?));
@@ -81,12 +81,12 @@ impl<'a> Relay<'a> {
 }
 
 /// Resolves when the caller's credential counts no more or the daemon stops, and holds the permit until then.
-fn until_over(shell: Arc<Shell>, call: &Call, permit: OwnedSemaphorePermit) -> BoxFuture<'static, ()> {
+fn until_over(api: Arc<ApiState>, call: &Call, permit: OwnedSemaphorePermit) -> BoxFuture<'static, ()> {
     let credential = call.credential.clone();
     async move {
-        let (_permit, stop) = (permit, shell.stop.clone());
+        let (_permit, stop) = (permit, api.stop.clone());
         tokio::select! {
-            () = credential.over(shell) => {}
+            () = credential.over(api) => {}
             () = stop.cancelled() => {}
         }
     }

@@ -14,7 +14,7 @@ use skein_kube::table::{self, IncludeObject};
 use crate::backend::Rendered;
 use crate::custom::View;
 use crate::routes::ApiRequest;
-use crate::shell::{Shell, now_ms};
+use crate::state::{ApiState, now_ms};
 
 /// A resource in the version that a client asks for.
 #[derive(Debug, Clone)]
@@ -71,13 +71,13 @@ impl Shown {
     /// Custom objects in this version, which may take a webhook. Built-in ones stay as they are.
     pub(crate) async fn prepared(
         &self,
-        shell: &Shell,
+        api: &ApiState,
         objects: &[Arc<Rendered>],
     ) -> Result<Vec<Arc<Rendered>>, Status> {
         let Shown::Custom(view) = self else { return Ok(objects.to_vec()) };
         objects.iter().try_for_each(|object| view.check_present(&object.value))?;
         let mut values: Vec<Value> = objects.iter().map(|object| (*object.value).clone()).collect();
-        view.show_all(shell, &mut values).await?;
+        view.show_all(api, &mut values).await?;
         let with =
             |(object, value): (&Arc<Rendered>, Value)| Arc::new(Rendered { value: value.into(), ..(**object).clone() });
         Ok(objects.iter().zip(values).map(with).collect())

@@ -8,11 +8,11 @@ use skein_kube::status::Status;
 
 use crate::access::permit;
 use crate::routes::{ApiRequest, Target};
-use crate::shell::Shell;
+use crate::state::ApiState;
 
 /// Checks a write of `status` over the request `old`, and leaves in it what is to be stored. Returns whether the object is such a request.
 pub(super) async fn admit(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     old: &Value,
@@ -37,8 +37,8 @@ pub(super) async fn admit(
         name,
     });
     let user = &asked.call.caller.user;
-    if permit(shell, user, &on_domain).await.is_err() {
-        permit(shell, user, &on_signer).await?;
+    if permit(api, user, &on_domain).await.is_err() {
+        permit(api, user, &on_signer).await?;
     }
     Ok(true)
 }

@@ -11,18 +11,18 @@ use super::request::{SessionRequest, Wanted};
 use super::session::{self, Session};
 use super::{Peers, session_request};
 use crate::logs;
-use crate::shell::Shell;
+use crate::state::ApiState;
 use skein_kube::query::Query;
 
 /// The session ends when the connection is dropped or shut down.
 ///
 /// # Errors
 /// 400 if the pod does not run, 503 if its node cannot be reached or nothing listens at the port.
-pub(crate) async fn connect(shell: &Shell, pod: &Value, port: u16) -> Result<DuplexStream, Status> {
+pub(crate) async fn connect(api: &ApiState, pod: &Value, port: u16) -> Result<DuplexStream, Status> {
     let request = session_request(pod, &Query::default(), Subresource::PortForward)?;
     let request = SessionRequest { wanted: Wanted::Port { port }, ..request };
-    let node = logs::node_id(shell, pod["spec"]["nodeName"].as_str().unwrap_or(""), pod).await?;
-    let nodes = Peers(shell.backend.clone());
+    let node = logs::node_id(api, pod["spec"]["nodeName"].as_str().unwrap_or(""), pod).await?;
+    let nodes = Peers(api.backend.clone());
     let session = session::open(&nodes, node, &request).await;
     let session = session.map_err(|error| Status::unavailable(error.to_string(), 0))?;
     let (near, far) = tokio::io::duplex(PAYLOAD_LIMIT);

@@ -17,7 +17,7 @@ use crate::access;
 use crate::answer::{Answer, bytes_answer};
 use crate::backend::{ApiRef, NodeUsage, Used};
 use crate::logs::id_of_node;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 
 /// A page of metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,17 +49,17 @@ pub(crate) fn route(path: &str) -> Option<(Option<&str>, Page)> {
 ///
 /// # Errors
 /// 403 without the right to get `nodes/metrics`, 503 while the node is not in the cluster's state.
-pub(crate) async fn permit_here(shell: &Shell, call: &Call) -> Result<String, Status> {
-    let nodes = super::nodes(shell).await?;
-    let own = nodes.into_iter().find_map(|(name, id)| (id == shell.backend.me()).then_some(name));
-    permit(shell, call, "metrics", own.as_deref().unwrap_or_default()).await?;
+pub(crate) async fn permit_here(api: &ApiState, call: &Call) -> Result<String, Status> {
+    let nodes = super::nodes(api).await?;
+    let own = nodes.into_iter().find_map(|(name, id)| (id == api.backend.me()).then_some(name));
+    permit(api, call, "metrics", own.as_deref().unwrap_or_default()).await?;
     own.ok_or_else(|| Status::unavailable("this node has not reported itself yet", 1))
 }
 
 /// What a kubelet has at `/metrics` beside the daemon's metrics. It names claims, so the right to that URL alone does not suffice.
-pub(crate) async fn further_here(shell: &Shell, call: &Call) -> Result<String, Status> {
-    let (me, user) = (shell.backend.me(), &call.caller.user);
-    let Some((name, _)) = super::nodes(shell).await?.into_iter().find(|(_, id)| *id == me) else {
+pub(crate) async fn further_here(api: &ApiState, call: &Call) -> Result<String, Status> {
+    let (me, user) = (api.backend.me(), &call.caller.user);
+    let Some((name, _)) = super::nodes(api).await?.into_iter().find(|(_, id)| *id == me) else {
         return Ok(String::new());
     };
     let action = Action::Resource {
@@ -70,37 +70,37 @@ pub(crate) async fn further_here(shell: &Shell, call: &Call) -> Result<String, S
         namespace: "",
         name: &name,
     };
-    let is_allowed = user.is_master() || shell.known.now(&*shell.backend).await?.policy.allows(user, &action).is_some();
-    if is_allowed { of_features(shell, me).await } else { Ok(String::new()) }
+    let is_allowed = user.is_master() || api.known.now(&*api.backend).await?.policy.allows(user, &action).is_some();
+    if is_allowed { of_features(api, me).await } else { Ok(String::new()) }
 }
 
-async fn of_features(shell: &Shell, node: NodeId) -> Result<String, Status> {
-    let (mut text, Some(table)) = (String::new(), shell.table()) else { return Ok(String::new()) };
+async fn of_features(api: &ApiState, node: NodeId) -> Result<String, Status> {
+    let (mut text, Some(table)) = (String::new(), api.table()) else { return Ok(String::new()) };
     for source in &table.node_metrics {
         text += &source.text(node).await?;
     }
     Ok(text)
 }
 
-async fn permit(shell: &Shell, call: &Call, subresource: &str, name: &str) -> Result<(), Status> {
+async fn permit(api: &ApiState, call: &Call, subresource: &str, name: &str) -> Result<(), Status> {
     let action = Action::Resource { verb: "get", group: "", resource: "nodes", subresource, namespace: "", name };
-    access::permit(shell, &call.caller.user, &action).await
+    access::permit(api, &call.caller.user, &action).await
 }
 
 /// # Errors
 /// 403 without the right to get `nodes/proxy` or, for this node, `nodes/metrics`; 404 for an unknown node, 503 if it does not answer.
-pub(crate) async fn serve(shell: &Shell, call: &Call, node: Option<&str>, page: Page) -> Result<Answer, Status> {
+pub(crate) async fn serve(api: &ApiState, call: &Call, node: Option<&str>, page: Page) -> Result<Answer, Status> {
     let name = match node {
-        Some(name) => permit(shell, call, "proxy", name).await.map(|()| name.to_owned())?,
-        None => permit_here(shell, call).await?,
+        Some(name) => permit(api, call, "proxy", name).await.map(|()| name.to_owned())?,
+        None => permit_here(api, call).await?,
     };
     let name = name.as_str();
-    let node = shell.backend.get(ApiRef { kind: NODES.kind(), namespace: "".into(), name: name.into() }).await?;
+    let node = api.backend.get(ApiRef { kind: NODES.kind(), namespace: "".into(), name: name.into() }).await?;
     let id = node.and_then(|node| id_of_node(&node.value)).ok_or_else(|| Status::not_found(&NODES, name))?;
     let silent = || Status::unavailable(format!("node {name} does not answer; see skein peers"), 5);
-    let usage = peers::ask(&*shell.backend, [id].into()).await.remove(&id).ok_or_else(silent)?;
-    let further = if page == Page::Kubelet { of_features(shell, id).await? } else { String::new() };
-    let pods = shell.backend.list(PODS.kind(), None).await?;
+    let usage = peers::ask(&*api.backend, [id].into()).await.remove(&id).ok_or_else(silent)?;
+    let further = if page == Page::Kubelet { of_features(api, id).await? } else { String::new() };
+    let pods = api.backend.list(PODS.kind(), None).await?;
     let pods = pods.iter().map(|pod| &*pod.value).filter(|pod| pod["spec"]["nodeName"] == name);
     let text = if page == Page::Kubelet { counts(name, pods) } else { text(&series(page, &usage, pods)) };
     Ok(bytes_answer(StatusCode::OK, "text/plain; version=0.0.4", text + &further))

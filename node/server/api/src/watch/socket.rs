@@ -18,7 +18,7 @@ use skein_kube::status::Status;
 
 use crate::answer::Answer;
 use crate::sessions::channels::close;
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 use crate::websocket;
 
 /// The longest message of a client, in bytes. It has nothing to say; a longer one ends the watch.
@@ -50,12 +50,12 @@ pub(super) async fn agree(call: &Call) -> Result<Option<WebSocketUpgrade>, Statu
 
 /// Answers with the upgrade, and sends `pieces`, each of whole lines, in a task of its own. `ends`: the server ends the watch.
 pub(super) fn serve(
-    shell: &Shell,
+    api: &ApiState,
     upgrade: WebSocketUpgrade,
     pieces: BoxStream<'static, Bytes>,
     ends: BoxFuture<'static, ()>,
 ) -> Answer {
-    let (stop, tasks) = (shell.stop.clone(), shell.session_tasks.clone());
+    let (stop, tasks) = (api.stop.clone(), api.session_tasks.clone());
     let overdue = async move {
         stop.run_until_cancelled(ends).await;
         tokio::time::sleep(CLOSE_LIMIT).await;

@@ -21,7 +21,7 @@ use crate::answer::{Answer, add_warnings, json_answer};
 use crate::backend::{ApiRef, Authored};
 use crate::read::object_answer;
 use crate::routes::{ApiRequest, Target};
-use crate::shell::Shell;
+use crate::state::ApiState;
 use crate::{derived, events, namespaces};
 
 /// How many names are tried for `generateName`, and the length of their random suffix.
@@ -33,7 +33,7 @@ const NAME_LETTERS: usize = 5;
 /// # Errors
 /// When the object is not valid, its name is taken, or its namespace does not exist.
 pub async fn create(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
@@ -43,7 +43,7 @@ pub async fn create(
     }
     let namespace = namespace.unwrap_or_default();
     let options = asked.write_options()?;
-    let mutated = Box::pin(built_in::mutate_body(shell, asked, resource, &namespace)).await?;
+    let mutated = Box::pin(built_in::mutate_body(api, asked, resource, &namespace)).await?;
     // Unknown fields that a webhook adds are not the client's mistake.
     let lenient = WriteOptions { field_validation: FieldValidation::Ignore, ..options };
     let (body, content_type, options) = match &mutated {
@@ -53,9 +53,9 @@ pub async fn create(
     for draw in 1.. {
         let suffix = random_letters()?;
         let prepared = prepare_create(resource, &namespace, body, content_type, &options, &suffix)?;
-        let owner = owner(shell, resource, &namespace).await?;
+        let owner = owner(api, resource, &namespace).await?;
         let drawn = prepared.object["metadata"]["generateName"].is_string() && prepared.name.ends_with(&suffix);
-        match create_prepared(shell, asked, resource, owner, prepared, Change::default()).await {
+        match create_prepared(api, asked, resource, owner, prepared, Change::default()).await {
             Err(status) if status.reason == "AlreadyExists" && drawn && draw < NAMES_LIMIT => {}
             other => return other,
         }
@@ -68,7 +68,7 @@ pub async fn create(
 /// # Errors
 /// When its name is taken, or the write was rejected.
 pub async fn create_prepared(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     owner: Option<ObjectKey>,
@@ -86,42 +86,42 @@ pub async fn create_prepared(
         name: prepared.name.as_str().into(),
     };
     let target = Target { resource, object };
-    let _quota_lock = Box::pin(steps::admit(shell, asked, &target, WriteKind::Create, None, &mut prepared)).await?;
-    super::pod::check_name_is_free(shell, &target).await?;
+    let _quota_lock = Box::pin(steps::admit(api, asked, &target, WriteKind::Create, None, &mut prepared)).await?;
+    super::pod::check_name_is_free(api, &target).await?;
     if prepared.dry_run {
-        return Box::pin(dry_create(shell, asked, &target, name, prepared, change)).await;
+        return Box::pin(dry_create(api, asked, &target, name, prepared, change)).await;
     }
     // Derived objects exist without being written, and events are stored under other names.
     if derived::may_be_derived(&target) || events::is_event(resource) {
-        check_is_new(shell, &target).await?;
+        check_is_new(api, &target).await?;
     }
-    let mut edits = edits(shell, &target, None, kind, json!({}), prepared.object).await?;
+    let mut edits = edits(api, &target, None, kind, json!({}), prepared.object).await?;
     edits.extend(change.notes);
     if edits.is_empty() {
         // An object without fields still needs one leaf.
         edits.push(Edit::set("metadata", Scalar::Json("{}".into())));
     }
-    let following = Following::begin(shell);
+    let following = Following::begin(api);
     let reply = match owner.filter(|_| events::is_event(resource)) {
-        Some(namespace) => events::tell(shell, asked, &target, &namespace, edits, change.operation).await,
-        None => send_as(shell, asked, &target, WriteOp::Create { name, edits }, change.operation).await,
+        Some(namespace) => events::tell(api, asked, &target, &namespace, edits, change.operation).await,
+        None => send_as(api, asked, &target, WriteOp::Create { name, edits }, change.operation).await,
     };
     // Whoever only makes sure that a ConfigMap exists must hear that it does, also while the state is full.
     if reply.as_ref().is_err_and(|status| status.reason == "InsufficientStorage") && *resource == CONFIG_MAPS {
-        check_is_new(shell, &target).await?;
+        check_is_new(api, &target).await?;
     }
     let reply = reply?;
-    let Written { now, first } = following.end(shell, &target, &reply).await?;
+    let Written { now, first } = following.end(api, &target, &reply).await?;
     // The object may have been deleted while the write waited for a peer's disk. Return it as it was created.
     let object = now.or_else(|| first.map(Arc::unwrap_or_clone));
     let object = object.ok_or_else(|| Status::not_found(resource, target.name()))?;
-    let mut answer = object_answer(shell, resource, StatusCode::CREATED, &object);
+    let mut answer = object_answer(api, resource, StatusCode::CREATED, &object);
     add_warnings(answer.headers_mut(), prepared.warnings.iter().chain(&reply.warnings));
     Ok(answer)
 }
 
-async fn check_is_new(shell: &Shell, target: &Target) -> Result<(), Status> {
-    match shell.backend.get(target.object.clone()).await? {
+async fn check_is_new(api: &ApiState, target: &Target) -> Result<(), Status> {
+    match api.backend.get(target.object.clone()).await? {
         Some(_) => Err(Status::already_exists(target.resource, target.name())),
         None => Ok(()),
     }
@@ -131,20 +131,20 @@ async fn check_is_new(shell: &Shell, target: &Target) -> Result<(), Status> {
 ///
 /// # Errors
 /// When there is none.
-pub async fn owner(shell: &Shell, resource: &Resource, namespace: &Arc<str>) -> Result<Option<ObjectKey>, Status> {
+pub async fn owner(api: &ApiState, resource: &Resource, namespace: &Arc<str>) -> Result<Option<ObjectKey>, Status> {
     if !resource.namespaced {
         return Ok(None);
     }
-    self::namespace(shell, namespace, |why| Status::forbidden(resource, "", why)).await.map(Some)
+    self::namespace(api, namespace, |why| Status::forbidden(resource, "", why)).await.map(Some)
 }
 
 /// The current incarnation of a namespace that takes new objects. `forbid` words the refusal of one that is terminating.
 pub(crate) async fn namespace(
-    shell: &Shell,
+    api: &ApiState,
     namespace: &Arc<str>,
     forbid: impl Fn(&str) -> Status,
 ) -> Result<ObjectKey, Status> {
-    let found = namespaces::get(shell, namespace).await?;
+    let found = namespaces::get(api, namespace).await?;
     let missing = || Status::not_found(&NAMESPACES, namespace);
     let found = found.ok_or_else(missing)?;
     if found.value["metadata"]["deletionTimestamp"].is_string() {
@@ -168,19 +168,19 @@ pub(crate) fn random_letters() -> Result<String, Status> {
 
 /// The result of a dry-run create.
 async fn dry_create(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     name: NameKey,
     prepared: Prepared,
     change: Change,
 ) -> Result<Answer, Status> {
-    check_is_new(shell, target).await?;
-    let mut edits = edits(shell, target, None, target.resource.kind(), json!({}), prepared.object.clone()).await?;
+    check_is_new(api, target).await?;
+    let mut edits = edits(api, target, None, target.resource.kind(), json!({}), prepared.object.clone()).await?;
     edits.extend(change.notes);
-    let mut object = preview::created(shell, target, prepared.object, preview::NO_UID).await?;
+    let mut object = preview::created(api, target, prepared.object, preview::NO_UID).await?;
     preview::set_managers(asked, target.resource, &mut object, Authored::default(), (&edits, change.operation));
-    check_state_limit(shell, asked, &WriteOp::Create { name, edits }).await?;
+    check_state_limit(api, asked, &WriteOp::Create { name, edits }).await?;
     let shown = convert::from_stored(target.resource, &object);
     let mut answer = json_answer(StatusCode::CREATED, shown.as_ref().unwrap_or(&object));
     add_warnings(answer.headers_mut(), &prepared.warnings);

@@ -17,7 +17,7 @@ use super::{Change, lock, update};
 use crate::answer::Answer;
 use crate::read;
 use crate::routes::{ApiRequest, Target};
-use crate::shell::Shell;
+use crate::state::ApiState;
 
 const FORCED: &str =
     "all that is left in the namespace is deleted with it, and the controllers of its finalizers clean up nothing";
@@ -26,11 +26,11 @@ const FORCED: &str =
 ///
 /// # Errors
 /// As a replace of the namespace.
-pub(crate) async fn finalize(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
-    let (current, _) = read::managed(shell, target).await?;
+pub(crate) async fn finalize(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+    let (current, _) = read::managed(api, target).await?;
     let (bytes, options) = (&asked.call.body, asked.write_options()?);
     let prepared = prepare_update(target.resource, &current.value, bytes, asked.content_type(), &options)?;
-    let if_heads = lock(shell, target, &current, prepared.resource_version.as_deref())?;
+    let if_heads = lock(api, target, &current, prepared.resource_version.as_deref())?;
     // Defaults would put back what the client has left out.
     let written = body::decode(asked.content_type(), bytes)?;
     let stays = elements(&written["spec"]["finalizers"]).any(|finalizer| finalizer == NAMESPACE_CONTENT);
@@ -47,6 +47,6 @@ pub(crate) async fn finalize(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target:
     let object = check_update(target.resource, &current.value, new, FieldValidation::Ignore)?.object;
     let mut prepared = Prepared { object, managed_fields: None, ..prepared };
     prepared.warnings.extend((waits && !stays).then(|| FORCED.to_owned()));
-    let after = update(shell, asked, target, &current, prepared, Change { if_heads, ..Change::default() }).await?;
-    Ok(after.into_answer(shell, target))
+    let after = update(api, asked, target, &current, prepared, Change { if_heads, ..Change::default() }).await?;
+    Ok(after.into_answer(api, target))
 }

@@ -19,7 +19,7 @@ use super::submit::{send, send_as};
 use super::{After, Change, RACES_LIMIT, preview, until_shown_again};
 use crate::backend::{ApiRef, Rendered};
 use crate::routes::{ApiRequest, Target};
-use crate::shell::Shell;
+use crate::state::ApiState;
 use crate::{read, selected};
 
 /// Whether an object is such a pod.
@@ -32,7 +32,7 @@ pub(super) fn lacks_document(target: &Target, current: &Rendered) -> bool {
 /// # Errors
 /// 422 for a change that cannot be kept, and whatever the write fails with.
 pub(super) async fn update(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -40,7 +40,7 @@ pub(super) async fn update(
     Change { if_heads, notes, operation, .. }: Change,
 ) -> Result<After, Status> {
     if current.key.is_some() {
-        selected::check(shell, target, current, &new).await?;
+        selected::check(api, target, current, &new).await?;
     }
     let mut old = storable(&PODS, &current.value);
     let (before, after) = (old["metadata"].take(), new["metadata"].take());
@@ -60,14 +60,14 @@ pub(super) async fn update(
     }
     let mut changed = with_metadata(current, &after);
     let mut edits = own::changes(&before, &after);
-    let is_early = !shell.backend.features().await?.has(Feature::PodMetadata);
+    let is_early = !api.backend.features().await?.has(Feature::PodMetadata);
     if is_early {
         edits = as_earlier_releases_store(target, current, edits)?;
     }
     let is_unchanged = edits.is_empty() && (notes.is_empty() || current.key.is_none());
     let notes: Vec<Edit> = notes.into_iter().filter(|note| edits.iter().all(|edit| edit.path != note.path)).collect();
     edits.extend(notes);
-    if dry_run && let Some((_, authored)) = shell.backend.authored(target.object.clone()).await? {
+    if dry_run && let Some((_, authored)) = api.backend.authored(target.object.clone()).await? {
         edits.iter_mut().for_each(|edit| drop(edit.value.take_if(|value| *value == Scalar::Null)));
         preview::set_managers(asked, &PODS, changed.value.make_mut(), authored, (&edits, operation));
     }
@@ -78,22 +78,21 @@ pub(super) async fn update(
         if let Some(slot) = current.managers.stored().filter(|_| !is_early) {
             edits = own::stored(slot, uid_of(current), edits);
         }
-        warnings
-            .extend(send_as(shell, asked, target, WriteOp::Edit { key, edits, if_heads }, operation).await?.warnings);
-        warnings.extend(write_record(shell, asked, target, &changed, None).await?);
+        warnings.extend(send_as(api, asked, target, WriteOp::Edit { key, edits, if_heads }, operation).await?.warnings);
+        warnings.extend(write_record(api, asked, target, &changed, None).await?);
     } else {
-        warnings.extend(write_record(shell, asked, target, &changed, if_heads).await?);
+        warnings.extend(write_record(api, asked, target, &changed, if_heads).await?);
     }
     // Without its last finalizer it is gone, and its name may be a successor's.
     let shown =
-        shell.backend.authored(target.object.clone()).await?.filter(|(shown, _)| uid_of(shown) == uid_of(current));
+        api.backend.authored(target.object.clone()).await?.filter(|(shown, _)| uid_of(shown) == uid_of(current));
     let object = shown.map_or(changed, |(shown, authored)| read::with_managed_fields(&PODS, &shown, &authored));
     Ok(After { object, warnings })
 }
 
 /// Brings the record of a pod up to date, if it has one or needs one. Returns the warnings of that write.
 pub(crate) async fn write_record(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     pod: &Rendered,
@@ -101,14 +100,14 @@ pub(crate) async fn write_record(
 ) -> Result<Vec<String>, Status> {
     let name = ApiRef { kind: Kind::new(terminating_pod::KIND), name: uid_of(pod).into(), ..target.object.clone() };
     for _ in 0..RACES_LIMIT {
-        let record = shell.backend.get(name.clone()).await?;
+        let record = api.backend.get(name.clone()).await?;
         if record.is_none() && pod.key.is_some() && elements(&pod.value["metadata"]["finalizers"]).next().is_none() {
             return Ok(Vec::new());
         }
-        match send(shell, asked, target, record_write(target, pod, record.as_deref(), if_heads.clone())?).await {
+        match send(api, asked, target, record_write(target, pod, record.as_deref(), if_heads.clone())?).await {
             // The leader makes the record too, as soon as it sees a finalizer. Only a conditional write may fail for that.
             Err(status) if status.reason == "AlreadyExists" && if_heads.is_none() => {
-                until_shown_again(shell, &name, None).await?;
+                until_shown_again(api, &name, None).await?;
             }
             Err(status) if status.reason == "AlreadyExists" => break,
             reply => return Ok(reply?.warnings),
@@ -173,11 +172,11 @@ fn forbidden(target: &Target, field: &str, why: &str) -> Status {
 ///
 /// # Errors
 /// 409, with kube-apiserver's message.
-pub(super) async fn check_name_is_free(shell: &Shell, target: &Target) -> Result<(), Status> {
+pub(super) async fn check_name_is_free(api: &ApiState, target: &Target) -> Result<(), Status> {
     if *target.resource != PODS {
         return Ok(());
     }
-    let Some(other) = shell.backend.get(target.object.clone()).await? else { return Ok(()) };
+    let Some(other) = api.backend.get(target.object.clone()).await? else { return Ok(()) };
     let metadata = &other.value["metadata"];
     // As in Kubernetes, a forced deletion frees the name at once. On one node the new pod still waits for the old.
     if other.key.is_none() && metadata["deletionGracePeriodSeconds"] == 0 && metadata["finalizers"].is_null() {

@@ -13,7 +13,7 @@ use skein_values::kind::NAMESPACE_KIND;
 use super::submit::manager;
 use crate::backend::{ApiRef, Authored, Rendered};
 use crate::routes::{ApiRequest, Target};
-use crate::shell::{Shell, now_ms};
+use crate::state::{ApiState, now_ms};
 use crate::{managers, read};
 
 /// No object has this uid.
@@ -23,7 +23,7 @@ pub(crate) const NO_UID: &str = "00000000-0000-0000-0000-000000000000";
 ///
 /// # Errors
 /// When the node stops.
-pub(crate) async fn created(shell: &Shell, target: &Target, mut object: Value, uid: &str) -> Result<Value, Status> {
+pub(crate) async fn created(api: &ApiState, target: &Target, mut object: Value, uid: &str) -> Result<Value, Status> {
     let resource = resource::of_kind(&target.resource.kind()).unwrap_or(target.resource);
     object["apiVersion"] = json!(resource.api_version());
     object["kind"] = json!(resource.kind_name);
@@ -44,7 +44,7 @@ pub(crate) async fn created(shell: &Shell, target: &Target, mut object: Value, u
             _ => json!({}),
         };
     }
-    give_account(shell, target, &mut object).await?;
+    give_account(api, target, &mut object).await?;
     add_derived(resource.stored_kind, &mut object);
     Ok(object)
 }
@@ -53,14 +53,14 @@ pub(crate) async fn created(shell: &Shell, target: &Target, mut object: Value, u
 ///
 /// # Errors
 /// When the node stops.
-pub(crate) async fn give_account(shell: &Shell, target: &Target, object: &mut Value) -> Result<(), Status> {
+pub(crate) async fn give_account(api: &ApiState, target: &Target, object: &mut Value) -> Result<(), Status> {
     let Some(spec) = object.get_mut("spec").filter(|_| *target.resource == PODS) else { return Ok(()) };
     let ApiRef { kind, namespace, name } = &target.object;
     let named =
         ApiRef { kind: SERVICE_ACCOUNTS.kind(), namespace: namespace.clone(), name: account::name_of(spec).into() };
-    let account = shell.backend.get(named).await?.map(|account| Account::of(&account.value));
+    let account = api.backend.get(named).await?.map(|account| Account::of(&account.value));
     // The key names the token's volume. Without a namespace the pod is refused later.
-    let key = shell.backend.next_key(target.object.clone()).await?;
+    let key = api.backend.next_key(target.object.clone()).await?;
     let key = key.unwrap_or_else(|| ObjectKey::root(&Kind::new(NAMESPACE_KIND), namespace, 1).child(kind, name, 1));
     account::admit(spec, &key, account.as_ref(), true);
     Ok(())

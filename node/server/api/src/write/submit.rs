@@ -12,7 +12,7 @@ use skein_model::request::{Durability, WriteError, WriteOp, WriteReply, WriteReq
 
 use crate::answer::refused;
 use crate::routes::{ApiRequest, Target};
-use crate::shell::{Call, Shell};
+use crate::state::{ApiState, Call};
 use crate::writer::Attribution;
 
 /// The header that sets how durable a write must be before it is answered: `local`, `one` or `majority`.
@@ -26,39 +26,39 @@ const LABEL_LIMIT: usize = 128;
 ///
 /// # Errors
 /// When it was rejected.
-pub async fn send(shell: &Shell, asked: &ApiRequest<'_>, target: &Target, op: WriteOp) -> Result<WriteReply, Status> {
-    send_as(shell, asked, target, op, Operation::Update).await
+pub async fn send(api: &ApiState, asked: &ApiRequest<'_>, target: &Target, op: WriteOp) -> Result<WriteReply, Status> {
+    send_as(api, asked, target, op, Operation::Update).await
 }
 
 pub(crate) async fn send_as(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     op: WriteOp,
     operation: Operation,
 ) -> Result<WriteReply, Status> {
-    submit(shell, asked, op, operation).await?.map_err(|error| refused(target.resource, target.name(), &error))
+    submit(api, asked, op, operation).await?.map_err(|error| refused(target.resource, target.name(), &error))
 }
 
 /// Refuses a write that would add to a full state. A dry run calls this too, since it submits nothing.
-pub(crate) async fn check_state_limit(shell: &Shell, request: &ApiRequest<'_>, op: &WriteOp) -> Result<(), Status> {
+pub(crate) async fn check_state_limit(api: &ApiState, request: &ApiRequest<'_>, op: &WriteOp) -> Result<(), Status> {
     let call = request.call;
     let is_undo = matches!(call.context.attribution, Attribution::Undo { .. });
     if is_undo || call.context.is_exempt || call.context.is_replacement || call.path().ends_with("/status") {
         return Ok(());
     }
-    let admitted = shell.backend.admit_size(op).await?;
+    let admitted = api.backend.admit_size(op).await?;
     admitted.map_err(|full| Status::new(507, "InsufficientStorage", full.to_string()))
 }
 
 /// Submits a write to the node. The inner error is its refusal.
 pub(crate) async fn submit(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     op: WriteOp,
     operation: Operation,
 ) -> Result<Result<WriteReply, WriteError>, Status> {
-    check_state_limit(shell, asked, &op).await?;
+    check_state_limit(api, asked, &op).await?;
     let mut request = WriteRequest {
         op,
         durability: durability(asked.call)?,
@@ -67,10 +67,10 @@ pub(crate) async fn submit(
         operation,
         request_id: request_id(asked.call)?,
     };
-    crate::attribution::attribute(shell, asked.call, &mut request);
-    crate::access::strict::apply_to(shell, asked.call, &mut request).await?;
+    crate::attribution::attribute(api, asked.call, &mut request);
+    crate::access::strict::apply_to(api, asked.call, &mut request).await?;
     let is_local = request.durability == Durability::Local;
-    let mut reply = match shell.backend.write(request).await? {
+    let mut reply = match api.backend.write(request).await? {
         Ok(reply) => reply,
         Err(error) => return Ok(Err(error)),
     };
@@ -79,9 +79,9 @@ pub(crate) async fn submit(
             .warnings
             .push("as Skein-Durability asks, this write is so far known to be on this node's disk alone".to_owned());
     }
-    shell.metrics.writes.increment();
+    api.metrics.writes.increment();
     if !reply.warnings.is_empty() {
-        shell.metrics.writes_warned.increment();
+        api.metrics.writes_warned.increment();
     }
     Ok(Ok(reply))
 }
@@ -115,7 +115,7 @@ pub(super) fn edits_of(
 
 /// The same with the leaves that a key has now; without a key there are none.
 pub(crate) async fn edits(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     key: Option<ObjectKey>,
     kind: Kind,
@@ -123,7 +123,7 @@ pub(crate) async fn edits(
     new: Value,
 ) -> Result<Vec<Edit>, Status> {
     let edits = match key {
-        Some(_) => shell.backend.edits(key, kind, old, new).await?,
+        Some(_) => api.backend.edits(key, kind, old, new).await?,
         None => leaf_edits(&BTreeMap::new(), &kind, &old, &new).map_err(|error| error.to_string()),
     };
     edits.map_err(|why| not_storable(target, &why))

@@ -21,7 +21,7 @@ use crate::backend::Rendered;
 use crate::derived;
 use crate::read::{self, object_answer};
 use crate::routes::{ApiRequest, Target};
-use crate::shell::Shell;
+use crate::state::ApiState;
 
 /// An object after a write.
 #[derive(Debug)]
@@ -35,8 +35,8 @@ pub struct After {
 impl After {
     /// The response to the client.
     #[must_use]
-    pub fn into_answer(self, shell: &Shell, target: &Target) -> Answer {
-        let mut answer = object_answer(shell, target.resource, StatusCode::OK, &self.object);
+    pub fn into_answer(self, api: &ApiState, target: &Target) -> Answer {
+        let mut answer = object_answer(api, target.resource, StatusCode::OK, &self.object);
         add_warnings(answer.headers_mut(), &self.warnings);
         answer
     }
@@ -48,7 +48,7 @@ impl After {
 /// # Errors
 /// When a precondition fails or the write is rejected.
 pub async fn update(
-    shell: &Arc<Shell>,
+    api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -56,15 +56,15 @@ pub async fn update(
     change: Change,
 ) -> Result<After, Status> {
     let resource = target.resource;
-    Box::pin(built_in::mutate(shell, asked, target, Some(current), &mut prepared)).await?;
+    Box::pin(built_in::mutate(api, asked, target, Some(current), &mut prepared)).await?;
     let kind = kind_of(target, current)?;
-    let _quota_lock = Box::pin(steps::admit(shell, asked, target, kind, Some(current), &mut prepared)).await?;
+    let _quota_lock = Box::pin(steps::admit(api, asked, target, kind, Some(current), &mut prepared)).await?;
     if kind == WriteKind::PodMetadata {
-        return Box::pin(pod::update(shell, asked, target, current, prepared, change)).await;
+        return Box::pin(pod::update(api, asked, target, current, prepared, change)).await;
     }
     let Change { if_heads, notes, operation, authored } = change;
     let Some(key) = current.key.clone() else {
-        return derived::write_over(shell, asked, target, current, prepared, (notes, operation)).await;
+        return derived::write_over(api, asked, target, current, prepared, (notes, operation)).await;
     };
     let Prepared { object: mut new, mut warnings, dry_run, replaced, .. } = prepared;
     let mut old = replaced.unwrap_or_else(|| storable(resource, &current.value));
@@ -77,16 +77,16 @@ pub async fn update(
     derived::store_labels(resource, &mut old, &new);
     let mut edits = match &authored {
         Some(authored) => edits_of(target, &authored.leaves, &old, &new)?,
-        None => edits(shell, target, Some(key.clone()), resource.kind(), old, new).await?,
+        None => edits(api, target, Some(key.clone()), resource.kind(), old, new).await?,
     };
     edits.extend(unbound);
     let changed: BTreeSet<LeafPath> = edits.iter().map(|edit| edit.path.clone()).collect();
     edits.extend(notes.into_iter().filter(|note| !changed.contains(&note.path)));
     if let Some(mut object) = foreseen.clone().filter(|_| dry_run) {
-        if let Some((_, authored)) = shell.backend.authored(target.object.clone()).await? {
+        if let Some((_, authored)) = api.backend.authored(target.object.clone()).await? {
             preview::set_managers(asked, resource, object.value.make_mut(), authored, (&edits, operation));
         }
-        check_state_limit(shell, asked, &WriteOp::Edit { key, edits, if_heads }).await?;
+        check_state_limit(api, asked, &WriteOp::Edit { key, edits, if_heads }).await?;
         return Ok(After { object, warnings });
     }
     let unchanged = || match &authored {
@@ -98,9 +98,9 @@ pub async fn update(
         (false, true) => return Ok(After { object: unchanged(), warnings }),
         (false, false) => WriteOp::Edit { key, edits, if_heads },
     };
-    let following = Following::begin(shell);
-    let reply = send_as(shell, asked, target, op, operation).await?;
-    let after = if finished { None } else { following.end(shell, target, &reply).await?.now };
+    let following = Following::begin(api);
+    let reply = send_as(api, asked, target, op, operation).await?;
+    let after = if finished { None } else { following.end(api, target, &reply).await?.now };
     warnings.extend(reply.warnings);
     Ok(After { object: after.or(foreseen).unwrap_or_else(unchanged), warnings })
 }
@@ -110,7 +110,7 @@ pub async fn update(
 /// # Errors
 /// When the node stops.
 pub(super) async fn needs_managed_fields(
-    shell: &Shell,
+    api: &ApiState,
     asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
@@ -119,7 +119,7 @@ pub(super) async fn needs_managed_fields(
         && *target.resource != PODS
         && !current.value["metadata"]["deletionTimestamp"].is_string()
         && !asked.write_options()?.dry_run;
-    Ok(!is_plain || admit::is_needed(shell, asked.call).await?)
+    Ok(!is_plain || admit::is_needed(api, asked.call).await?)
 }
 
 fn kind_of(target: &Target, current: &Rendered) -> Result<WriteKind, Status> {

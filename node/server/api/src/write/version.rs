@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::backend::{ApiRef, Rendered};
 use crate::hub::stamp_of;
 use crate::routes::Target;
-use crate::shell::Shell;
+use crate::state::ApiState;
 
 /// How long a write waits for a version issued by another peer. Connected peers replicate within a second.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
@@ -22,12 +22,12 @@ const SHOWN_WAIT: Duration = Duration::from_secs(6);
 /// # Errors
 /// 409 when the object has other heads now, 400 when it is no version.
 pub fn lock(
-    shell: &Shell,
+    api: &ApiState,
     target: &Target,
     current: &Rendered,
     version: Option<&str>,
 ) -> Result<Option<Vec<WriteId>>, Status> {
-    match is_current(shell, &target.object, current, version)? {
+    match is_current(api, &target.object, current, version)? {
         Some(false) => Err(Status::conflict(target.resource, target.name())),
         named => Ok(named.map(|_| current.heads.clone())),
     }
@@ -35,7 +35,7 @@ pub fn lock(
 
 /// Whether an object was not written since the resourceVersion that a client has named, if it has.
 pub(crate) fn is_current(
-    shell: &Shell,
+    api: &ApiState,
     object: &ApiRef,
     current: &Rendered,
     version: Option<&str>,
@@ -45,23 +45,23 @@ pub(crate) fn is_current(
     let stamp = stamp_of(text.parse().map_err(wrong)?);
     // Only writes conflict; a change of status does not.
     let is_same =
-        || shell.hub.heads_at(object, stamp).map_or_else(|| current.has_stamp(stamp), |heads| heads == current.heads);
+        || api.hub.heads_at(object, stamp).map_or_else(|| current.has_stamp(stamp), |heads| heads == current.heads);
     Ok(Some(stamp == current.stamp || is_same()))
 }
 
 /// Waits for a version that the client read from another peer. Returns whether it had to wait and the version arrived.
 pub(crate) async fn wait_to_see(
-    shell: &Shell,
+    api: &ApiState,
     object: &ApiRef,
     current: &Rendered,
     version: Option<&str>,
 ) -> Result<bool, Status> {
     let Some(seen) = version.and_then(|text| text.parse().ok()).map(stamp_of) else { return Ok(false) };
     let is_behind = |shown: &Rendered| shown.stamp < seen && !shown.has_stamp(seen);
-    if !is_behind(current) || shell.hub.heads_at(object, seen).is_some() {
+    if !is_behind(current) || api.hub.heads_at(object, seen).is_some() {
         return Ok(false);
     }
-    until_shown(shell, object, HEARD_WITHIN, |now| now.is_none_or(|now| !is_behind(now))).await
+    until_shown(api, object, HEARD_WITHIN, |now| now.is_none_or(|now| !is_behind(now))).await
 }
 
 /// Waits until the visible object has heads other than `seen`. A peer's write is visible only once all its parts have
@@ -69,21 +69,21 @@ pub(crate) async fn wait_to_see(
 ///
 /// # Errors
 /// When the node stops.
-pub(crate) async fn until_shown_again(shell: &Shell, object: &ApiRef, seen: Option<&[WriteId]>) -> Result<(), Status> {
-    until_shown(shell, object, SHOWN_WAIT, |now| now.map(|now| &*now.heads) != seen).await.map(drop)
+pub(crate) async fn until_shown_again(api: &ApiState, object: &ApiRef, seen: Option<&[WriteId]>) -> Result<(), Status> {
+    until_shown(api, object, SHOWN_WAIT, |now| now.map(|now| &*now.heads) != seen).await.map(drop)
 }
 
 /// Waits at most `within` for the visible object to satisfy `is_wanted`. Returns whether it does.
 async fn until_shown(
-    shell: &Shell,
+    api: &ApiState,
     object: &ApiRef,
     within: Duration,
     is_wanted: impl Fn(Option<&Rendered>) -> bool,
 ) -> Result<bool, Status> {
-    let mut changes = shell.backend.changes();
+    let mut changes = api.backend.changes();
     let shown = async {
         loop {
-            if is_wanted(shell.backend.get(object.clone()).await?.as_deref()) {
+            if is_wanted(api.backend.get(object.clone()).await?.as_deref()) {
                 return Ok(true);
             }
             // Check again after any change, and after the receiver lagged.

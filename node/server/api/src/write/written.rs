@@ -9,7 +9,7 @@ use tokio::sync::broadcast::error::TryRecvError;
 
 use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
 use crate::routes::Target;
-use crate::shell::Shell;
+use crate::state::ApiState;
 use crate::{managers, read};
 
 /// The changes of API objects, from before a write on.
@@ -24,18 +24,18 @@ pub(super) struct Written {
 }
 
 impl Following {
-    pub(super) fn begin(shell: &Shell) -> Self {
-        Following(shell.backend.changes())
+    pub(super) fn begin(api: &ApiState) -> Self {
+        Following(api.backend.changes())
     }
 
-    pub(super) async fn end(mut self, shell: &Shell, target: &Target, reply: &WriteReply) -> Result<Written, Stopped> {
+    pub(super) async fn end(mut self, api: &ApiState, target: &Target, reply: &WriteReply) -> Result<Written, Stopped> {
         let is_its = |object: &Rendered| object.key.as_ref() == Some(&reply.key);
         let (first, last) = self.drain(&target.object, is_its);
         let last = last.filter(|last| is_its(last) && last.heads == reply.heads);
         if let Some(now) = last.and_then(|last| managed(target.resource, &last)) {
             return Ok(Written { now: Some(now), first });
         }
-        let now = shell.backend.authored(target.object.clone()).await?.filter(|(object, _)| is_its(object));
+        let now = api.backend.authored(target.object.clone()).await?.filter(|(object, _)| is_its(object));
         let now = now.map(|(object, authored)| read::with_managed_fields(target.resource, &object, &authored));
         Ok(Written { now, first: first.or_else(|| self.drain(&target.object, is_its).0) })
     }

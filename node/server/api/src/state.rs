@@ -80,7 +80,7 @@ pub enum Origin {
 pub type ServerUrl = Box<dyn Fn() -> String + Send + Sync>;
 
 /// The API server's shared state. One per daemon.
-pub struct Shell {
+pub struct ApiState {
     /// The node behind it.
     pub backend: Arc<dyn Backend>,
     /// The watch log.
@@ -129,9 +129,9 @@ pub struct Shell {
     started: Instant,
 }
 
-impl std::fmt::Debug for Shell {
+impl std::fmt::Debug for ApiState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shell").field("cluster", &self.cluster).finish_non_exhaustive()
+        f.debug_struct("ApiState").field("cluster", &self.cluster).finish_non_exhaustive()
     }
 }
 
@@ -237,9 +237,9 @@ impl Call {
     /// Resolves when a streaming response must end: the credential became invalid, its account is refused, or the permit was evicted. Holds the
     /// permit until dropped.
     #[must_use]
-    pub fn until_revoked(&self, shell: &Arc<Shell>, share: QuotaPermit) -> BoxFuture<'static, ()> {
-        let over = self.credential.clone().over(shell.clone());
-        let refused = strict::until_refused(shell.clone(), self.caller.user.clone());
+    pub fn until_revoked(&self, api: &Arc<ApiState>, share: QuotaPermit) -> BoxFuture<'static, ()> {
+        let over = self.credential.clone().over(api.clone());
+        let refused = strict::until_refused(api.clone(), self.caller.user.clone());
         async move {
             tokio::select! {
                 () = over => {}
@@ -251,7 +251,7 @@ impl Call {
     }
 }
 
-impl Shell {
+impl ApiState {
     /// Creates the API's state for a node.
     #[must_use]
     pub fn new(
@@ -266,7 +266,7 @@ impl Shell {
         let known = Cache::new(backend.changes());
         let extensions = Cache::watching(backend.changes(), configured::matters);
         let definitions = Cache::watching(backend.changes(), catalog::matters);
-        Shell {
+        ApiState {
             verdicts: Cache::watching(backend.changes(), Verdicts::matters),
             namespaces: Cache::watching(backend.changes(), namespaces::matters),
             texts: Arc::default(),
@@ -484,15 +484,15 @@ impl Shell {
 /// Writes a request's audit entry on response, or on drop if the client disconnected, since the request may still have
 /// taken effect.
 struct AuditGuard {
-    shell: Arc<Shell>,
+    api: Arc<ApiState>,
     started: Instant,
     entry: Entry,
     is_written: bool,
 }
 
 impl AuditGuard {
-    fn begin(shell: Arc<Shell>, entry: Entry) -> Self {
-        AuditGuard { shell, started: Instant::now(), entry, is_written: false }
+    fn begin(api: Arc<ApiState>, entry: Entry) -> Self {
+        AuditGuard { api, started: Instant::now(), entry, is_written: false }
     }
 
     fn entry(&mut self) -> &mut Entry {
@@ -507,12 +507,12 @@ impl AuditGuard {
     fn write(&mut self, code: u16) -> Duration {
         let took = self.started.elapsed();
         self.is_written = true;
-        self.shell.metrics.api_requests.increment();
+        self.api.metrics.api_requests.increment();
         if code >= 500 {
-            self.shell.metrics.api_errors.increment();
+            self.api.metrics.api_errors.increment();
         }
-        self.shell.metrics.api_duration.observe(took);
-        if let Some(audit) = self.shell.audit.get() {
+        self.api.metrics.api_duration.observe(took);
+        if let Some(audit) = self.api.audit.get() {
             audit.write(std::mem::take(&mut self.entry).end(code, took));
         }
         took
@@ -534,7 +534,7 @@ pub fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Shell {
+impl ApiState {
     /// The URL that new kubeconfigs name.
     pub fn kubeconfig_url(&self) -> String {
         self.moving_address.borrow().map_or_else(|| (self.server_url)(), |address| format!("https://{address}"))
