@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::RngExt;
 use skein_core::node::Input;
 use skein_gossip::NodeId;
-use skein_model::witness::{Answer, PairId, Reply, Request, TIMEOUT};
+use skein_model::witness::{PairId, Reply, Request, TIMEOUT, WitnessReply};
 
 use super::{Event, World};
 
@@ -35,30 +35,30 @@ impl Witness {
         self.loses_replies = false;
     }
 
-    fn answer(&mut self, node: NodeId, request: Request) -> Answer {
+    fn answer(&mut self, node: NodeId, request: Request) -> WitnessReply {
         match request {
             Request::Mark(pair) => {
                 self.markers = [pair].into();
                 self.claims.clear();
-                Answer::Done
+                WitnessReply::Done
             }
             Request::Claim(pair) => {
                 self.claims.entry(pair).or_insert(node);
                 self.state_of(pair)
             }
-            Request::Check(pair) => pair.map_or(Answer::Done, |pair| self.state_of(pair)),
+            Request::Check(pair) => pair.map_or(WitnessReply::Done, |pair| self.state_of(pair)),
             Request::End(pair) => {
                 self.markers.remove(&pair);
-                Answer::Done
+                WitnessReply::Done
             }
         }
     }
 
-    fn state_of(&self, pair: PairId) -> Answer {
+    fn state_of(&self, pair: PairId) -> WitnessReply {
         if !self.markers.contains(&pair) {
-            return Answer::NoMarker;
+            return WitnessReply::NoMarker;
         }
-        self.claims.get(&pair).map_or(Answer::Unclaimed, |winner| Answer::ClaimedBy(*winner))
+        self.claims.get(&pair).map_or(WitnessReply::Unclaimed, |winner| WitnessReply::ClaimedBy(*winner))
     }
 }
 
@@ -72,14 +72,14 @@ impl World {
     /// A request arrives, unless its way is cut. Without a reply by the deadline the daemon gives up.
     pub(super) fn reach_witness(&mut self, host: usize, start: u64, request: Request, deadline_us: u64) {
         let node = self.hosts[host].keys.node_id();
-        let answer = (!self.witness.cut.contains(&host)).then(|| self.witness.answer(node, request));
+        let reply = (!self.witness.cut.contains(&host)).then(|| self.witness.answer(node, request));
         if !matches!(request, Request::Check(_)) {
-            self.trace.line(self.now_us, format_args!("the witness answers {request:x?} of h{host} with {answer:?}"));
+            self.trace.line(self.now_us, format_args!("the witness answers {request:x?} of h{host} with {reply:?}"));
         }
         let is_lost = self.witness.loses_replies && self.chance.votes.random_bool(0.5);
         let arrival_us = self.now_us + self.way_to_witness();
-        let (at_us, outcome) = match answer.filter(|_| !is_lost && arrival_us <= deadline_us) {
-            Some(answer) => (arrival_us, Ok(answer)),
+        let (at_us, outcome) = match reply.filter(|_| !is_lost && arrival_us <= deadline_us) {
+            Some(reply) => (arrival_us, Ok(reply)),
             None => (deadline_us, Err("no answer".to_owned())),
         };
         self.at(at_us, Event::Hear { host, start, input: Box::new(Input::Witness(Reply { request, outcome })) });

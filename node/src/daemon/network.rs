@@ -3,10 +3,10 @@
 //!
 //! The network outlives the daemon and is removed when the node leaves its cluster.
 
-mod answer;
 mod bridge;
 mod cut_off;
 mod kept;
+mod link_requests;
 mod machine;
 mod outside;
 mod ports;
@@ -50,8 +50,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
-use self::answer::Applied;
 use self::kept::KeptPorts;
+use self::link_requests::Applied;
 use self::machine::Machine;
 use self::process_config::ProcessConfig;
 use self::runtime_dir::NetworkDirectory;

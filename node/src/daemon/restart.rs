@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use skein_api::answer::{Answer, json_answer};
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer};
 use skein_core::node::{Input, RestartStatus};
 use skein_handle::core_handle::CoreHandle;
 use skein_kube::status::Status;
@@ -43,7 +43,7 @@ async fn await_status(core: &CoreHandle) -> Option<RestartStatus> {
 }
 
 /// `POST /skein/v1/announce-restart`. The daemon goes on, and withdraws the announcement unless it is stopped soon.
-pub(super) async fn serve(core: &CoreHandle) -> Result<Answer, Status> {
+pub(super) async fn serve(core: &CoreHandle) -> Result<ApiResponse, Status> {
     Ok(json_answer(StatusCode::OK, &serde_json::json!(announce(core).await)))
 }
 

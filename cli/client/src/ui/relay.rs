@@ -24,8 +24,8 @@ const MAX_ANSWER_BYTES: usize = 256 << 20;
 /// Marks the answer for a machine that does not answer. Its status is 200, since a browser logs every other as an error.
 const UNREACHABLE: &str = "skein-unreachable";
 
-/// Only the socket's answers are passed on as they come, since a backup reports its progress.
-pub(super) type Answer = Response<Either<Full<Bytes>, Incoming>>;
+/// The relay's response. Only those from the socket are streamed, since a backup reports its progress.
+pub(super) type RelayResponse = Response<Either<Full<Bytes>, Incoming>>;
 
 /// The relay's state.
 pub(super) struct Relay {
@@ -41,22 +41,22 @@ impl Relay {
         Ok(Relay { machines: Machines::new(remote), sign_in: SignIn::new(port)?, own_node })
     }
 
-    pub(super) async fn answer(&self, request: Request<Incoming>) -> Answer {
-        let mut answer = Box::pin(self.route(request)).await.unwrap_or_else(|error| {
-            let mut answer = refusal(StatusCode::OK, &error.to_string());
-            answer.headers_mut().insert(UNREACHABLE, HeaderValue::from_static("true"));
-            answer
+    pub(super) async fn answer(&self, request: Request<Incoming>) -> RelayResponse {
+        let mut response = Box::pin(self.route(request)).await.unwrap_or_else(|error| {
+            let mut response = refusal(StatusCode::OK, &error.to_string());
+            response.headers_mut().insert(UNREACHABLE, HeaderValue::from_static("true"));
+            response
         });
-        let headers = answer.headers_mut();
+        let headers = response.headers_mut();
         for (name, value) in files::HEADERS {
             headers.insert(name, HeaderValue::from_static(value));
         }
         // Answers may hold Secrets.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        answer
+        response
     }
 
-    async fn route(&self, request: Request<Incoming>) -> Result<Answer, ClientError> {
+    async fn route(&self, request: Request<Incoming>) -> Result<RelayResponse, ClientError> {
         if !is_from_own_page(request.headers()) {
             return Ok(refusal(StatusCode::FORBIDDEN, "only the page at 127.0.0.1 may ask"));
         }
@@ -100,7 +100,7 @@ impl Relay {
         Ok(answer)
     }
 
-    async fn ask_own_node(&self, target: &str, request: Request<Incoming>) -> Result<Answer, ClientError> {
+    async fn ask_own_node(&self, target: &str, request: Request<Incoming>) -> Result<RelayResponse, ClientError> {
         let Some(node) = &self.own_node else {
             let why = "a kubeconfig is not enough for this; run sudo skein ui on one of the cluster's machines";
             return Ok(refusal(StatusCode::FORBIDDEN, why));
@@ -132,7 +132,7 @@ impl Relay {
         (self.machines.named(name).ok_or_else(unknown), path)
     }
 
-    fn redeem(&self, body: &[u8]) -> Answer {
+    fn redeem(&self, body: &[u8]) -> RelayResponse {
         let asked: Value = serde_json::from_slice(body).unwrap_or_default();
         let Some(key) = self.sign_in.redeem(asked["code"].as_str().unwrap_or_default()) else {
             return refusal(StatusCode::UNAUTHORIZED, "this link has been used; skein ui has printed a new one");
@@ -145,7 +145,7 @@ impl Relay {
     }
 
     /// The cluster's own file, which fits its release. While its machine is silent, this program's.
-    async fn file(&self, path: &str) -> Answer {
+    async fn file(&self, path: &str) -> RelayResponse {
         let fetched = async {
             let answer = self.machines.first.send((Method::GET, path), &HeaderMap::new(), Bytes::new()).await.ok()?;
             let (head, body) = Some(answer).filter(|answer| answer.status().is_success())?.into_parts();
@@ -174,18 +174,18 @@ pub(super) async fn read(body: impl Body<Error = hyper::Error>, limit: usize) ->
     Ok(Limited::new(body, limit).collect().await.map_err(|error| ClientError::Broken(error.to_string()))?.to_bytes())
 }
 
-pub(super) fn with(status: StatusCode, (name, value): (header::HeaderName, &str), body: Bytes) -> Answer {
+pub(super) fn with(status: StatusCode, (name, value): (header::HeaderName, &str), body: Bytes) -> RelayResponse {
     let mut answer = Response::new(Either::Left(Full::new(body)));
     *answer.status_mut() = status;
     answer.headers_mut().extend(HeaderValue::from_str(value).map(|value| (name, value)));
     answer
 }
 
-fn json_answer(status: StatusCode, body: &Value) -> Answer {
+fn json_answer(status: StatusCode, body: &Value) -> RelayResponse {
     with(status, (header::CONTENT_TYPE, "application/json"), body.to_string().into())
 }
 
-pub(super) fn refusal(status: StatusCode, message: &str) -> Answer {
+pub(super) fn refusal(status: StatusCode, message: &str) -> RelayResponse {
     json_answer(status, &json!({"kind": "Status", "status": "Failure", "message": message}))
 }
 

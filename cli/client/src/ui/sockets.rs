@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use super::machines::Machine;
-use super::relay::{self, Answer};
+use super::relay::{self, RelayResponse};
 use super::terminal;
 use crate::client::{Client, ClientError, refused};
 
@@ -43,7 +43,11 @@ pub(super) fn key(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Accepts a socket. Failures come as its close frame, the only form in which a page can read them.
-pub(super) fn accept(request: Request<Incoming>, machine: Result<Arc<Machine>, ClientError>, path: String) -> Answer {
+pub(super) fn accept(
+    request: Request<Incoming>,
+    machine: Result<Arc<Machine>, ClientError>,
+    path: String,
+) -> RelayResponse {
     let protocol = [STREAM, TERMINAL].into_iter().find(|own| protocols(request.headers()).any(|asked| asked == *own));
     let Some((protocol, nonce)) = protocol.zip(request.headers().get(header::SEC_WEBSOCKET_KEY)) else {
         return relay::refusal(

@@ -50,9 +50,9 @@ pub enum RequestError {
     NotLoaded,
 }
 
-/// The answer to a request.
+/// The response to a Docker API request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum DockerResponse {
     /// `OK`, as text.
     Pong,
     /// A document.
@@ -144,11 +144,11 @@ impl Request {
     ///
     /// # Errors
     /// When it needs that state, or names what the reader does not see.
-    pub fn answer(&self, view: Option<&View>, reader: &str) -> Result<Answer, RequestError> {
+    pub fn answer(&self, view: Option<&View>, reader: &str) -> Result<DockerResponse, RequestError> {
         let seen = || Ok::<_, RequestError>(Vec::from_iter(view.ok_or(RequestError::NotLoaded)?.seen_from(reader)));
-        Ok(Answer::Json(match &self.0 {
-            Route::Ping => return Ok(Answer::Pong),
-            Route::Events(filters) => return seen().map(|_| Answer::Events(filters.clone())),
+        Ok(DockerResponse::Json(match &self.0 {
+            Route::Ping => return Ok(DockerResponse::Pong),
+            Route::Events(filters) => return seen().map(|_| DockerResponse::Events(filters.clone())),
             Route::Version => json!({
                 "Platform": {"Name": "skein"}, "Version": DOCKER_VERSION, "ApiVersion": API_VERSION,
                 "MinAPIVersion": OLDEST_API_VERSION, "Os": "linux",

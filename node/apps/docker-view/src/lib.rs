@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skein_values::compose::WORKLOAD_LABEL;
 
-pub use self::api::{API_VERSION, Answer, Request, RequestError};
+pub use self::api::{API_VERSION, DockerResponse, Request, RequestError};
 pub use self::circles::{Circles, SHARED_LABEL, SHARED_VALUE};
 use self::container::Container;
 pub use self::events::events;

@@ -52,7 +52,7 @@ fn view(pods: &[Value]) -> View {
 fn get(view: &View, reader: &str, target: &str) -> Result<Value, RequestError> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     match Request::parse("GET", path, query)?.answer(Some(view), reader)? {
-        Answer::Json(value) => Ok(value),
+        DockerResponse::Json(value) => Ok(value),
         other => panic!("{other:?}"),
     }
 }

@@ -29,21 +29,22 @@ pub type PairId = u64;
 /// A request to the witness. Each gets one [`Reply`]. Requests may overlap, and a slow one must not delay a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Request {
-    /// Write this pair's marker, then remove all other markers, and then their claims. Answer: [`Answer::Done`].
+    /// Write this pair's marker, then remove all other markers, and then their claims. Reply: [`WitnessReply::Done`].
     Mark(PairId),
     /// Create this pair's claim with this node's id unless it exists, read it, and then look for the marker.
-    /// Answer: [`Answer::ClaimedBy`] or [`Answer::NoMarker`].
+    /// Reply: [`WitnessReply::ClaimedBy`] or [`WitnessReply::NoMarker`].
     Claim(PairId),
-    /// Read the state of a pair, and write nothing. Answer: [`Answer::Unclaimed`], [`Answer::ClaimedBy`] or [`Answer::NoMarker`].
-    /// Without a pair: whether the cluster's folder can be read. Answer: [`Answer::Done`].
+    /// Read the state of a pair, and write nothing.
+    /// Reply: [`WitnessReply::Unclaimed`], [`WitnessReply::ClaimedBy`] or [`WitnessReply::NoMarker`].
+    /// Without a pair: whether the cluster's folder can be read. Reply: [`WitnessReply::Done`].
     Check(Option<PairId>),
-    /// Remove this pair's marker, if it is there. Answer: [`Answer::Done`].
+    /// Remove this pair's marker, if it is there. Reply: [`WitnessReply::Done`].
     End(PairId),
 }
 
-/// What the witness has said.
+/// The witness's reply to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum WitnessReply {
     /// The request was carried out, and is on the witness's disk.
     Done,
     /// The marker is there, and no claim.
@@ -60,7 +61,7 @@ pub struct Reply {
     /// The request.
     pub request: Request,
     /// The answer, or why there is none, in words for the status. After an error the request may still have been carried out.
-    pub outcome: Result<Answer, String>,
+    pub outcome: Result<WitnessReply, String>,
 }
 
 /// How the witness answers one node.

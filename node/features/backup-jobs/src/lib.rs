@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skein_api::answer::{Answer, set_content_type};
 use skein_api::body::Body;
+use skein_api::response::{ApiResponse, set_content_type};
 use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_api::table::{Access, Route};
@@ -196,7 +196,7 @@ impl Backups {
     }
 
     /// Queues a request and streams its progress, since a backup outlasts any request's time limit.
-    async fn submit(&self, request: &[u8], page: Option<Recorder>) -> std::result::Result<Answer, Status> {
+    async fn submit(&self, request: &[u8], page: Option<Recorder>) -> std::result::Result<ApiResponse, Status> {
         let (mut job, theirs) = tokio::io::duplex(JOB_PIPE_BYTES);
         if self.shared.queue.try_send(Job { stream: theirs, page }).is_err()
             || job.write_all(request).await.is_err()
@@ -204,9 +204,9 @@ impl Backups {
         {
             return Err(Status::unavailable("this node takes no more backups or restores now", 5));
         }
-        let mut answer = Answer::new(Body::from_stream(ReaderStream::new(job)));
-        set_content_type(&mut answer, "application/json");
-        Ok(answer)
+        let mut response = ApiResponse::new(Body::from_stream(ReaderStream::new(job)));
+        set_content_type(&mut response, "application/json");
+        Ok(response)
     }
 
     /// Serves requests and follows the schedule until the daemon stops.

@@ -17,7 +17,7 @@ use hyper::{Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use skein_api::state::now_ms;
-use skein_docker_view::{API_VERSION, Answer, Filters, Request, RequestError, View, events};
+use skein_docker_view::{API_VERSION, DockerResponse, Filters, Request, RequestError, View, events};
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -117,9 +117,9 @@ impl Socket {
             listed.get_or_insert((Instant::now(), view));
         }
         Ok(match answer {
-            Answer::Pong => response("text/plain; charset=utf-8", whole("OK".to_owned())),
-            Answer::Json(value) => response("application/json", whole(format!("{value}\n"))),
-            Answer::Events(filters) => {
+            DockerResponse::Pong => response("text/plain; charset=utf-8", whole("OK".to_owned())),
+            DockerResponse::Json(value) => response("application/json", whole(format!("{value}\n"))),
+            DockerResponse::Events(filters) => {
                 let first = listed.as_ref().map(|(_, view)| view.clone()).or(view).ok_or(RequestError::NotLoaded)?;
                 response("application/json", event_lines(first, latest, self.namespace.clone(), filters))
             }

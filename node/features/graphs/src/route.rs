@@ -26,7 +26,7 @@ const USAGE: &str = "graphs need one of ?machine=NAME, ?namespace=NAME&claim=NAM
 /// Each list has a value for each step, the oldest first, and `null` where nothing ran or nothing was measured.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Answer {
+pub(crate) struct GraphResponse {
     step_seconds: u32,
     /// A time in the last step.
     end_ms: u64,
@@ -72,7 +72,7 @@ struct Found {
 }
 
 /// Answers those who may get the object, or for a project list its pods.
-pub(crate) async fn serve(graphs: &Graphs, api: &ApiState, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn serve(graphs: &Graphs, api: &ApiState, call: &Call) -> Result<GraphResponse, Status> {
     let query = Query::parse(call.uri.query())?;
     let named = |name| Range::named(name).ok_or_else(|| Status::bad_request("range: must be hours, day or week"));
     let range = query.get("range").map(named).transpose()?;
@@ -147,7 +147,7 @@ pub(crate) async fn find_namespace(api: &ApiState, name: &str) -> Result<Namespa
     })
 }
 
-async fn of_one_node(graphs: &Graphs, found: Found) -> Result<Answer, Status> {
+async fn of_one_node(graphs: &Graphs, found: Found) -> Result<GraphResponse, Status> {
     let home = found.home.unwrap_or(graphs.handle.me);
     let name = graphs.handle.query(move |node, _| name_of(node, &home)).await?;
     let path = if let Target::Volume(path) = found.target { Some(path) } else { None };
@@ -157,7 +157,7 @@ async fn of_one_node(graphs: &Graphs, found: Found) -> Result<Answer, Status> {
     let split = |graph: Option<Graph>| graph.map(|it| (it.values, it.capacity)).unzip();
     let (cpu_millis, cpu_capacity_millis) = split(cpu);
     let (memory_bytes, memory_capacity_bytes) = split(memory);
-    Ok(Answer {
+    Ok(GraphResponse {
         step_seconds: 60,
         end_ms,
         cpu_millis,
@@ -166,7 +166,7 @@ async fn of_one_node(graphs: &Graphs, found: Found) -> Result<Answer, Status> {
         memory_capacity_bytes,
         disk_bytes: Some(disk.values),
         disk_capacity_bytes: Some(found.capacity_bytes.unwrap_or(disk.capacity)),
-        ..Answer::default()
+        ..GraphResponse::default()
     })
 }
 
@@ -187,7 +187,7 @@ async fn hide_foreign_marks(api: &ApiState, call: &Call, reports: &mut Reports) 
     Ok(())
 }
 
-fn combine(found: &Found, window: Window, reports: Reports) -> Answer {
+fn combine(found: &Found, window: Window, reports: Reports) -> GraphResponse {
     let mut usage = vec![Value::default(); window.range.steps()];
     let mut disk = vec![None; window.range.steps()];
     let mut context = Context::default();
@@ -231,7 +231,7 @@ fn combine(found: &Found, window: Window, reports: Reports) -> Answer {
     context.has_more_marks |= marks::keep_newest(&mut context.marks, MAX_MARKS);
     let has_usage = !matches!(found.target, Target::Volume(_));
     let column = |field: fn(&Value) -> Option<u64>| has_usage.then(|| usage.iter().map(field).collect());
-    Answer {
+    GraphResponse {
         step_seconds: window.range.step_minutes() * 60,
         end_ms: window.end_ms,
         cpu_millis: column(|it| it.cpu_millis),
@@ -272,10 +272,10 @@ mod tests {
             (reported(4, &[]).0, Err(CallError::Timeout)),
         ];
         let window = Window { range: Range::Hours, end_ms: 0 };
-        let answer = combine(&Found { target, home: None, capacity_bytes: None }, window, reports);
-        assert!(answer.memory_bytes.unwrap().starts_with(&[Some(1), Some(3), None, Some(2)]));
-        assert!(answer.restarts.unwrap().starts_with(&[Some(0), Some(0), None, Some(0)]));
-        let Context { machines, marks, warnings, .. } = answer.context.unwrap();
+        let response = combine(&Found { target, home: None, capacity_bytes: None }, window, reports);
+        assert!(response.memory_bytes.unwrap().starts_with(&[Some(1), Some(3), None, Some(2)]));
+        assert!(response.restarts.unwrap().starts_with(&[Some(0), Some(0), None, Some(0)]));
+        let Context { machines, marks, warnings, .. } = response.context.unwrap();
         assert_eq!(Vec::from_iter(marks.into_iter().map(|mark| mark.machine)), machines);
         assert_eq!(machines, ["h1", "h2"]);
         assert_eq!(warnings, ["What h4 has recorded is missing: it did not answer in time."]);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use serde_json::{Value, json};
 use skein_api::access;
-use skein_api::answer::{Answer, json_answer};
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer};
 use skein_api::state::{ApiState, Call};
 use skein_api::table::{Access, Route, json_reply};
 use skein_handle::Handle;
@@ -46,7 +46,7 @@ async fn state_hash(source: &Source) -> Result<Value, Status> {
     Ok(json!({"hash": source.state_hash().await?}))
 }
 
-pub(crate) async fn devices(handle: &Handle) -> Result<Answer, Status> {
+pub(crate) async fn devices(handle: &Handle) -> Result<ApiResponse, Status> {
     let mut rows = Vec::new();
     for (machine, device) in handle.query(|node, _| node.devices()).await? {
         let mut row = json!(device);
@@ -72,7 +72,7 @@ async fn may_get_explained(api: &ApiState, call: &Call) -> Result<bool, Status> 
     Ok(known.policy.allows(&call.caller.user, &access::on_object(resource, "get", namespace, name, None)).is_some())
 }
 
-async fn why(source: &Source, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
+async fn why(source: &Source, api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
     if !may_get_explained(api, call).await? {
         access::permit(api, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_api::access::visible::Rights;
 use skein_api::admit::stored;
-use skein_api::answer::{Answer, json_answer};
 use skein_api::backend::{ApiRef, Backend, Stopped};
 use skein_api::custom::{catalog, is_missing};
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer};
 use skein_api::state::{ApiState, Call, now_ms};
 use skein_core::project::Hold;
 use skein_crdt_state::Kind;
@@ -142,7 +142,7 @@ fn about(resource: &Resource, namespace: &str, name: &str) -> About {
 }
 
 /// Answers whoever may list pods in some namespace. That shows machines' names and addresses anyway, so all machines are shown.
-pub(crate) async fn serve(source: &dyn FactSource, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn serve(source: &dyn FactSource, api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
     let is_whole = Query::parse(call.uri.query())?.get("only") != Some("machines");
     Ok(json_answer(StatusCode::OK, &gather(source, api, &call.caller.user, is_whole).await?))
 }
@@ -236,7 +236,11 @@ pub(crate) async fn gather(
 }
 
 /// `/skein/v1/drill`: what would stop without each machine and each site, of all that the caller may list.
-pub(crate) async fn forecasts(source: &dyn FactSource, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn forecasts(
+    source: &dyn FactSource,
+    api: &Arc<ApiState>,
+    call: &Call,
+) -> Result<ApiResponse, Status> {
     let known = api.known.now(&*api.backend).await?;
     let mut rights = Rights::of(&known.policy, &call.caller.user);
     let items = see_stops(source.forecasts(false).await?, |kind, within| rights.may_list(kind, within));

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use serde::Deserialize;
 use serde_json::json;
-use skein_api::answer::{Answer, json_answer, text_answer};
 use skein_api::backend::AdminError;
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer, text_answer};
 use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::table::{Access, Route};
 use skein_handle::actions::Recorder;
@@ -111,16 +111,16 @@ pub fn all() -> Vec<Route<Node>> {
     ]
 }
 
-async fn list_tokens(node: &Node) -> Result<Answer, Status> {
+async fn list_tokens(node: &Node) -> Result<ApiResponse, Status> {
     Ok(json_answer(StatusCode::OK, &json!({"tokens": node.tokens().await?})))
 }
 
-async fn create_token(node: &Node, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
+async fn create_token(node: &Node, api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
     let options = token_options(api, call, MAX_USES, MAX_TTL_SECONDS).await?;
     Ok(json_answer(StatusCode::CREATED, &json!({"token": node.create_token(options).await?})))
 }
 
-async fn invite(node: &Node, api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
+async fn invite(node: &Node, api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
     let options = token_options(api, call, MAX_INVITED, MAX_INVITATION_SECONDS).await?;
     let role = options.role;
     let code = node.invite(options).await?;
@@ -128,12 +128,12 @@ async fn invite(node: &Node, api: &Arc<ApiState>, call: &Call) -> Result<Answer,
     Ok(json_answer(StatusCode::CREATED, &json!({"code": code})))
 }
 
-async fn leave(node: &Node) -> Result<Answer, Status> {
+async fn leave(node: &Node) -> Result<ApiResponse, Status> {
     let left_running = node.leave().await?;
     Ok(json_answer(StatusCode::OK, &left_running.map_or_else(|| json!({}), |warning| json!({"warning": warning}))))
 }
 
-async fn kubeconfig(api: &ApiState) -> Result<Answer, Status> {
+async fn kubeconfig(api: &ApiState) -> Result<ApiResponse, Status> {
     let authorities = api.identity.authorities(now_ms());
     Ok(text_answer(
         StatusCode::OK,
@@ -187,21 +187,21 @@ async fn token_options(
     Ok(TokenOptions { uses, ttl: Duration::from_secs(ttl_seconds), role, grant, call })
 }
 
-async fn revoke_token(node: &Node, call: &Call) -> Result<Answer, Status> {
+async fn revoke_token(node: &Node, call: &Call) -> Result<ApiResponse, Status> {
     let request: RevokeTokenRequest = serde_json::from_slice(&call.body)
         .map_err(|_| Status::bad_request("a revocation needs {\"id\": ID}, as skein token list shows it"))?;
     let id = node.revoke_token(request.id).await?;
     Ok(json_answer(StatusCode::OK, &json!({"id": id})))
 }
 
-async fn invitation(node: &Node, call: &Call) -> Result<Answer, Status> {
+async fn invitation(node: &Node, call: &Call) -> Result<ApiResponse, Status> {
     let query = Query::parse(call.uri.query())?;
     let number = query.get("number").and_then(|number| number.parse().ok());
     let number = number.ok_or_else(|| Status::bad_request("number: an invitation's number is needed (?number=42)"))?;
     Ok(json_answer(StatusCode::OK, &json!({"invitation": node.invitation(number).await?})))
 }
 
-async fn remove(node: &Node, call: &Call) -> Result<Answer, Status> {
+async fn remove(node: &Node, call: &Call) -> Result<ApiResponse, Status> {
     let request: RemoveRequest = serde_json::from_slice(&call.body)
         .map_err(|error| Status::bad_request(format!("a removal needs {{\"peer\": NAME or ID}}: {error}")))?;
     let grace = grace(request.grace_seconds)?;
@@ -212,14 +212,14 @@ async fn remove(node: &Node, call: &Call) -> Result<Answer, Status> {
     both.await.unwrap_or_else(|error| Err(Status::new(500, "InternalError", error.to_string())))
 }
 
-async fn sole_claims(node: &Node, call: &Call) -> Result<Answer, Status> {
+async fn sole_claims(node: &Node, call: &Call) -> Result<ApiResponse, Status> {
     let peer = Query::parse(call.uri.query())?.get("peer").map(str::to_owned);
     Ok(json_answer(StatusCode::OK, &json!({"claims": node.sole_claims(peer).await?})))
 }
 
 /// Removes a node and rotates the keys. If an interrupted request already removed it, rotates unless that was done
 /// since.
-async fn remove_and_rotate(node: &Node, request: RemoveRequest, grace: Duration) -> Result<Answer, Status> {
+async fn remove_and_rotate(node: &Node, request: RemoveRequest, grace: Duration) -> Result<ApiResponse, Status> {
     let mut removed = node.remove(request.peer).await?;
     if removed.again && (request.keep_keys || !removed.knows_keys) {
         let since = if removed.knows_keys { "" } else { ", and the keys were changed since" };
@@ -238,7 +238,7 @@ async fn remove_and_rotate(node: &Node, request: RemoveRequest, grace: Duration)
     Ok(json_answer(StatusCode::OK, &answer))
 }
 
-async fn rotate(node: &Node, call: &Call) -> Result<Answer, Status> {
+async fn rotate(node: &Node, call: &Call) -> Result<ApiResponse, Status> {
     let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
     let request: RotateRequest = serde_json::from_slice(body)
         .map_err(|error| Status::bad_request(format!("a rotation needs {{\"grace_seconds\": N}}: {error}")))?;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skein_api::access::authenticate::{ADMIN, ROOT};
-use skein_api::answer::{Answer, json_answer, text_answer};
 use skein_api::backend::ApiRef;
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer, text_answer};
 use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::writer::{Address, SYSTEM_USER, Writer};
 use skein_api::{access, write};
@@ -84,7 +84,7 @@ struct RevokeRequest {
 ///
 /// # Errors
 /// When a name cannot be, there is no such role, or the binding could not be written.
-pub(crate) async fn create(api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn create(api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
     let request: UserRequest = serde_json::from_slice(&call.body)
         .map_err(|error| Status::bad_request(format!("a user needs {{\"user\": NAME}}: {error}")))?;
     check_new_user(&request.user)?;
@@ -108,7 +108,7 @@ pub(crate) async fn create(api: &Arc<ApiState>, call: &Call) -> Result<Answer, S
 ///
 /// # Errors
 /// When that could not be written.
-pub(crate) async fn revoke(api: &Arc<ApiState>, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn revoke(api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
     let request: RevokeRequest = serde_json::from_slice(&call.body)
         .map_err(|error| Status::bad_request(format!("a revocation needs {{\"user\": NAME}}: {error}")))?;
     check_name("user", &request.user)?;
@@ -126,7 +126,7 @@ pub async fn note_revocation(api: &Arc<ApiState>, writer: &Writer, name: &str) -
 }
 
 /// Answers with all users if the caller may get this path, and otherwise with the caller alone.
-pub(crate) async fn list(api: &ApiState, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn list(api: &ApiState, call: &Call) -> Result<ApiResponse, Status> {
     let (backend, user) = (&*api.backend, &call.caller.user);
     let (known, records) = (api.known.now(backend).await?, records(api).await?);
     let mut bindings = backend.list(CLUSTER_ROLE_BINDINGS.kind(), None).await?;

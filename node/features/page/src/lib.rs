@@ -8,8 +8,8 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use skein_api::answer::{Answer, bytes_answer};
 use skein_api::http::{HeaderValue, StatusCode};
+use skein_api::response::{ApiResponse, bytes_answer};
 use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::table::{Access, CallHandler, Route, json_reply};
 use skein_api::writer::{Address, Writer};
@@ -53,7 +53,7 @@ pub fn routes() -> Vec<Route<()>> {
     ]
 }
 
-fn file(path: &str) -> Option<Answer> {
+fn file(path: &str) -> Option<ApiResponse> {
     let (content_type, bytes) = files::at(path)?;
     let mut answer = bytes_answer(StatusCode::OK, content_type, bytes);
     for (name, value) in files::HEADERS {

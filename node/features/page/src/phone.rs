@@ -7,9 +7,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skein_api::access;
 use skein_api::access::credential::Credential;
-use skein_api::answer::{Answer, json_answer, too_many};
 use skein_api::body::Body;
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer, too_many};
 use skein_api::state::{ApiState, Call, Origin, now_ms};
 use skein_api::writer::{Address, SYSTEM_USER, Verb, Writer};
 use skein_kube::resource::CONFIG_MAPS;
@@ -93,7 +93,7 @@ pub(crate) async fn sign_out(api: &Arc<ApiState>, call: &Call) -> Result<Value, 
 }
 
 /// Trades a code for a token.
-pub(crate) async fn sign_in(api: &Arc<ApiState>, origin: Origin, sent: Body) -> Result<Answer, Status> {
+pub(crate) async fn sign_in(api: &Arc<ApiState>, origin: Origin, sent: Body) -> Result<ApiResponse, Status> {
     let refusal = || {
         if let Origin::Network(from) = origin {
             api.metrics.api_unauthorized.increment();

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skein_api::access;
-use skein_api::answer::{Answer, json_answer};
 use skein_api::backend::{ApiRef, Backend, Stopped};
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer};
 use skein_api::state::{ApiState, Call};
 use skein_images::Images;
 use skein_images::outdated::{Started, User};
@@ -26,7 +26,7 @@ use skein_values::time::parse_rfc3339;
 ///
 /// # Errors
 /// 403 for a user who may list no pods there, and 503 while the cluster shares no images.
-pub(crate) async fn serve(images: &Arc<Images>, api: &ApiState, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn serve(images: &Arc<Images>, api: &ApiState, call: &Call) -> Result<ApiResponse, Status> {
     let (backend, user) = (&*api.backend, &call.caller.user);
     let only: Option<Arc<str>> = Query::parse(call.uri.query())?.get("namespace").map(Into::into);
     match &only {

@@ -13,9 +13,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::json;
 use skein_api::access::credential::Credential;
 use skein_api::access::{self, Caller, authenticate};
-use skein_api::answer::{Answer, json_answer};
 use skein_api::body::Body;
 use skein_api::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use skein_api::response::{ApiResponse, json_answer};
 use skein_api::state::{ApiState, now_ms};
 use skein_api::table::{Handler, Login, Route, Upload};
 use skein_images::{Images, Right, Rights};
@@ -91,7 +91,7 @@ pub(crate) async fn admits(api: &ApiState, token: &str) -> Option<(String, Right
     }
 }
 
-fn login(api: &ApiState, caller: &Caller, credential: &Credential) -> Result<Answer, Status> {
+fn login(api: &ApiState, caller: &Caller, credential: &Credential) -> Result<ApiResponse, Status> {
     let (user, now_s) = (&caller.user, now_ms() / 1000);
     if caller.by.is_some() || account_of(&user.name).is_some() {
         return Err(Status::bad_request(
@@ -106,7 +106,7 @@ fn login(api: &ApiState, caller: &Caller, credential: &Credential) -> Result<Ans
     Ok(json_answer(StatusCode::CREATED, &json!({"token": token})))
 }
 
-async fn serve(images: Option<Arc<Images>>, api: &ApiState, upload: Upload) -> Result<Answer, Status> {
+async fn serve(images: Option<Arc<Images>>, api: &ApiState, upload: Upload) -> Result<ApiResponse, Status> {
     let Upload { caller, credential, mut request } = upload;
     let user = &caller.user;
     if request.uri().path() == LOGIN_PATH && request.method() == Method::POST {

@@ -19,7 +19,7 @@ use skein_core::node::{Input, Node};
 use skein_gossip::NodeId;
 use skein_handle::core_handle::CoreHandle;
 use skein_handle::network::Wanted;
-use skein_model::witness::{Answer, PairId, Reply, Request, TIMEOUT};
+use skein_model::witness::{PairId, Reply, Request, TIMEOUT, WitnessReply};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
@@ -181,10 +181,14 @@ impl Driver {
     }
 
     /// Rule 6. The write runs on its own, so that it does not count as the time of a check.
-    async fn answer_and_write(self: &Arc<Self>, request: Request, setting: &Setting) -> Result<Answer, DriverError> {
-        let answer = self.answer(request, setting).await?;
-        if !matches!((request, answer), (Request::Check(_), Answer::Unclaimed | Answer::Done)) {
-            return Ok(answer);
+    async fn answer_and_write(
+        self: &Arc<Self>,
+        request: Request,
+        setting: &Setting,
+    ) -> Result<WitnessReply, DriverError> {
+        let reply = self.answer(request, setting).await?;
+        if !matches!((request, reply), (Request::Check(_), WitnessReply::Unclaimed | WitnessReply::Done)) {
+            return Ok(reply);
         }
         if self.writes().begin(Instant::now()) {
             let (driver, job) = (self.clone(), self.job(setting, Action::TryWrite, JOB_TIMEOUT));
@@ -193,10 +197,10 @@ impl Driver {
                 driver.writes().failure = failure.map(|error| (job.setting, error.to_string()));
             });
         }
-        self.writes().verdict(setting).map(|()| answer)
+        self.writes().verdict(setting).map(|()| reply)
     }
 
-    async fn answer(&self, request: Request, setting: &Setting) -> Result<Answer, DriverError> {
+    async fn answer(&self, request: Request, setting: &Setting) -> Result<WitnessReply, DriverError> {
         let job = |action| self.job(setting, action, JOB_TIMEOUT);
         let is_cut_off = *self.network.borrow().is_cut_off.borrow();
         let (pair, state) = match request {
@@ -207,18 +211,18 @@ impl Driver {
             Request::Mark(pair) => return self.done(&job(Action::Mark(pair))).await,
             Request::End(pair) => return self.done(&job(Action::End(pair))).await,
         };
-        let answer = match state {
-            PairState::NoMarker => return Ok(Answer::NoMarker),
-            PairState::Unclaimed => Answer::Unclaimed,
-            PairState::ClaimedBy(node) => Answer::ClaimedBy(node),
+        let reply = match state {
+            PairState::NoMarker => return Ok(WitnessReply::NoMarker),
+            PairState::Unclaimed => WitnessReply::Unclaimed,
+            PairState::ClaimedBy(node) => WitnessReply::ClaimedBy(node),
         };
         self.places().remember(pair, setting);
-        Ok(answer)
+        Ok(reply)
     }
 
-    async fn done(&self, job: &Job) -> Result<Answer, DriverError> {
+    async fn done(&self, job: &Job) -> Result<WitnessReply, DriverError> {
         self.others.run::<()>(job).await?;
-        Ok(Answer::Done)
+        Ok(WitnessReply::Done)
     }
 
     /// Does something for `skein witness set`.

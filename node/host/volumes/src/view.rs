@@ -22,7 +22,7 @@ fn connect(dir: &Path, limit: Duration) -> io::Result<UnixStream> {
 fn ask(socket: &mut UnixStream, request: ToWorker) -> io::Result<(u64, Vec<u8>)> {
     let mut body = Vec::new();
     wire::send(socket, &request, &[])?;
-    let number = wire::receive::<worker::Answer>(socket, &mut body)?.map_err(io::Error::other)?;
+    let number = wire::receive::<worker::WorkerReply>(socket, &mut body)?.map_err(io::Error::other)?;
     Ok((number, body))
 }
 

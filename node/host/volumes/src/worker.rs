@@ -40,8 +40,8 @@ const PAUSE_LIMIT: Duration = Duration::from_secs(2);
 /// How long after a SIGTERM an unmount ends the service.
 const UNMOUNT_LIMIT: Duration = Duration::from_secs(30);
 
-/// The answer to a [`ToWorker`].
-pub(crate) type Answer = Result<u64, String>;
+/// The reply to a [`ToWorker`].
+pub(crate) type WorkerReply = Result<u64, String>;
 
 /// Prepares a process that writeback depends on. A panic ends it, since its other threads would wait for ever.
 pub(crate) fn prepare_process() {
@@ -168,8 +168,8 @@ impl Control {
                 (_, None) => Err(invalid("nothing is frozen")),
             };
             match outcome {
-                Ok((number, body)) => wire::send(&mut socket, &Answer::Ok(number), &body)?,
-                Err(error) => wire::send(&mut socket, &Answer::Err(error.to_string()), &[])?,
+                Ok((number, body)) => wire::send(&mut socket, &WorkerReply::Ok(number), &body)?,
+                Err(error) => wire::send(&mut socket, &WorkerReply::Err(error.to_string()), &[])?,
             }
         }
     }
@@ -192,7 +192,7 @@ impl Control {
     /// Answers a freeze, and waits for the resume. Returns whether it came in time.
     fn pause(&self, socket: &mut UnixStream, frozen: &Frozen) -> io::Result<bool> {
         socket.set_write_timeout(Some(PAUSE_LIMIT)).and_then(|()| socket.set_read_timeout(Some(PAUSE_LIMIT)))?;
-        wire::send(socket, &Answer::Ok(self.primary.store().bytes()), &store::encode(&frozen.stamps))?;
+        wire::send(socket, &WorkerReply::Ok(self.primary.store().bytes()), &store::encode(&frozen.stamps))?;
         let is_resumed = matches!(wire::receive(socket, &mut Vec::new()), Ok(ToWorker::Resume));
         socket.set_write_timeout(None).and_then(|()| socket.set_read_timeout(None)).map(|()| is_resumed)
     }

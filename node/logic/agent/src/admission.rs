@@ -13,9 +13,9 @@ pub(super) struct AdmittedPod<'a> {
     pub(super) stopping: bool,
 }
 
-/// The answer to a pod that wants to run here.
+/// Whether a pod may run on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum AdmitResult {
     /// It fits.
     Admitted,
     /// It will fit when pods that are being stopped are gone.
@@ -30,19 +30,19 @@ pub(super) enum Answer {
 }
 
 /// Whether a pod fits.
-pub(super) fn admit(capacity: &Capacity, admitted_pods: &[AdmittedPod<'_>], needs: &PodNeeds) -> Answer {
+pub(super) fn admit(capacity: &Capacity, admitted_pods: &[AdmittedPod<'_>], needs: &PodNeeds) -> AdmitResult {
     if injected::is(Bug::NodeTakesAll) {
-        return Answer::Admitted;
+        return AdmitResult::Admitted;
     }
     if needs.needs_containers && capacity.runs_processes() {
         let message = "Node runs pods as plain processes, which Pod Security forbids".to_owned();
-        return Answer::Refused { reason: "PodSecurity", message };
+        return AdmitResult::Refused { reason: "PodSecurity", message };
     }
     let staying = admitted_pods.iter().filter(|pod| !pod.stopping);
     if let Err((reason, message)) = fits(capacity, staying, needs) {
-        return Answer::Refused { reason, message };
+        return AdmitResult::Refused { reason, message };
     }
-    if fits(capacity, admitted_pods.iter(), needs).is_ok() { Answer::Admitted } else { Answer::Later }
+    if fits(capacity, admitted_pods.iter(), needs).is_ok() { AdmitResult::Admitted } else { AdmitResult::Later }
 }
 
 /// Their total requests.
@@ -95,11 +95,11 @@ mod tests {
         Capacity { cpu_millis: 1000, memory_bytes: 1 << 20, max_pods: 2, ..Capacity::default() }
     }
 
-    fn reason(answer: &Answer) -> &'static str {
-        match answer {
-            Answer::Admitted => "admitted",
-            Answer::Later => "later",
-            Answer::Refused { reason, .. } => reason,
+    fn reason(result: &AdmitResult) -> &'static str {
+        match result {
+            AdmitResult::Admitted => "admitted",
+            AdmitResult::Later => "later",
+            AdmitResult::Refused { reason, .. } => reason,
         }
     }
 

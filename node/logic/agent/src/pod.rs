@@ -19,7 +19,6 @@ use super::spec::{SpecInput, container_spec};
 use super::volumes::Volumes;
 use super::{AgentConfig, Context};
 
-mod answers;
 mod deadline;
 mod ephemeral;
 mod found;
@@ -29,6 +28,7 @@ mod init;
 mod lease;
 mod network;
 mod report;
+mod results;
 mod sidecars;
 mod storage;
 mod waits;

@@ -10,7 +10,7 @@ use skein_model::objects::POD_KIND;
 use skein_model::slot::Value;
 use skein_model::status::{Bid, PodStatus};
 
-use super::admission::{self, AdmittedPod, Answer};
+use super::admission::{self, AdmitResult, AdmittedPod};
 use super::pod::{Admission, Pod};
 use super::verdict::{LocalPod, decide};
 use super::{Agent, Deadline, Output};
@@ -260,9 +260,9 @@ impl Agent {
         };
         let answer = admission::admit(capacity, &self.admitted_pods(), &pod.needs);
         self.with_pod(now, uid, |pod, ctx| match answer {
-            Answer::Admitted => pod.admission = Admission::Admitted,
-            Answer::Later => {}
-            Answer::Refused { reason, message } => {
+            AdmitResult::Admitted => pod.admission = Admission::Admitted,
+            AdmitResult::Later => {}
+            AdmitResult::Refused { reason, message } => {
                 pod.event(true, reason, message.clone(), ctx);
                 pod.admission = Admission::Refused(reason.into(), format!("Pod was rejected: {message}"));
             }

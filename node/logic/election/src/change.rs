@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use skein_gossip::{Instant, NodeId};
 
-use super::leader::{Answers, LeaderState};
+use super::leader::{LeaderState, PeerProgress};
 use super::voters::{MAX_VOTERS, SetVersion, VoterSet, Wish};
 use super::wire::Frame;
 use super::{Election, Output, Role};
@@ -71,7 +71,7 @@ impl Election {
             return None;
         }
         let members = || self.members.difference(&self.observers);
-        let backs = |node: &NodeId| leader_state.answers.get(node).is_some_and(|answers| answers.backed.is_some());
+        let backs = |node: &NodeId| leader_state.progress.get(node).is_some_and(|answers| answers.backed.is_some());
         members().all(|node| *node == self.me || backs(node)).then(|| VoterSet {
             at: SetVersion { term: leader_state.term, version: voters.at.version + 1 },
             weights: members().take(MAX_VOTERS).map(|node| (*node, 1)).collect(),
@@ -89,10 +89,13 @@ impl Election {
         {
             return None;
         }
-        let confirms = |answers: &Answers| answers.backed.is_some_and(|at| latest.since(at) < self.config.silence);
-        let holds = |node: &NodeId| match leader_state.answers.get(node) {
+        let confirms =
+            |progress: &PeerProgress| progress.backed.is_some_and(|at| latest.since(at) < self.config.silence);
+        let holds = |node: &NodeId| match leader_state.progress.get(node) {
             _ if *node == self.me => voters.at.term != leader_state.term || self.persisted == self.seq,
-            Some(answers) => confirms(answers) && (voters.at.term != leader_state.term || answers.holds == voters.at),
+            Some(progress) => {
+                confirms(progress) && (voters.at.term != leader_state.term || progress.holds == voters.at)
+            }
             None => false,
         };
         Some(voters.weights.keys().copied().filter(holds).collect())
@@ -111,11 +114,12 @@ impl Election {
         step: impl FnOnce(&Wish<'_>) -> Option<VoterSet>,
     ) -> Option<VoterSet> {
         let latest = leader_state.beats.back().map(|(_, at)| *at)?;
-        let fresh = |(_, a): &(&NodeId, &Answers)| a.answered.is_some_and(|at| latest.since(at) < self.config.silence);
-        let answering = leader_state.answers.iter().filter(fresh).map(|(node, _)| *node);
+        let fresh =
+            |(_, a): &(&NodeId, &PeerProgress)| a.answered.is_some_and(|at| latest.since(at) < self.config.silence);
+        let answering = leader_state.progress.iter().filter(fresh).map(|(node, _)| *node);
         let reachable = answering.filter(|node| self.alive.contains(node)).chain([self.me]).collect();
         let mut unwanted: BTreeSet<NodeId> =
-            leader_state.answers.iter().filter(|(_, a)| a.unwanted).map(|(node, _)| *node).collect();
+            leader_state.progress.iter().filter(|(_, a)| a.unwanted).map(|(node, _)| *node).collect();
         let members = if self.members.is_empty() { &self.alive } else { &self.members };
         let members = &members.difference(&self.observers).copied().collect::<BTreeSet<NodeId>>();
         self.exclude_roaming(members, &mut unwanted);
@@ -129,7 +133,7 @@ impl Election {
     fn have_compared(&self, acknowledgers: &[NodeId]) -> bool {
         let Role::Leader(leader_state) = &self.role else { return false };
         let alike =
-            |node: &NodeId| leader_state.answers.get(node).filter(|answers| answers.alike == self.record.voters.at);
+            |node: &NodeId| leader_state.progress.get(node).filter(|answers| answers.alike == self.record.voters.at);
         let is_whole = |node: &&NodeId| alike(node).is_some_and(|answers| answers.whole);
         let mut rest = self.record.voters.weights.keys().filter(|voter| self.members.contains(*voter));
         self.is_quorum(acknowledgers.iter().filter(is_whole))
@@ -142,9 +146,9 @@ impl Election {
         let (at, beat) = (self.record.voters.at, leader_state.beat);
         let mut due = Vec::new();
         for peer in self.record.voters.weights.keys().filter(|voter| self.alive.contains(*voter)) {
-            let answers = leader_state.answers.entry(*peer).or_default();
-            if answers.alike != at && answers.compared < beat {
-                answers.compared = beat;
+            let progress = leader_state.progress.entry(*peer).or_default();
+            if progress.alike != at && progress.compared < beat {
+                progress.compared = beat;
                 due.push(*peer);
             }
         }
@@ -156,8 +160,8 @@ impl Election {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let is_voter = self.record.voters.weights.contains_key(&peer);
         if is_voter && at == self.record.voters.at && at.term == leader_state.term {
-            let answers = leader_state.answers.entry(peer).or_default();
-            (answers.alike, answers.whole) = (at, whole);
+            let progress = leader_state.progress.entry(peer).or_default();
+            (progress.alike, progress.whole) = (at, whole);
             self.improve_voters();
         }
     }

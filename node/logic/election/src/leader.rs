@@ -29,7 +29,7 @@ pub(super) struct LeaderState {
     /// The last heartbeats: number and time of sending.
     pub(super) beats: VecDeque<(u64, Instant)>,
     pub(super) beat: u64,
-    pub(super) answers: BTreeMap<NodeId, Answers>,
+    pub(super) progress: BTreeMap<NodeId, PeerProgress>,
     /// When half of those alive last answered.
     heard_half: Instant,
     /// The peers already asked to take over.
@@ -38,9 +38,9 @@ pub(super) struct LeaderState {
     pub(super) marker: Option<u64>,
 }
 
-/// A peer's replies in this term.
+/// A peer's progress, from its replies in this term.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Answers {
+pub(super) struct PeerProgress {
     /// When the newest heartbeat was sent that it answered.
     pub(super) answered: Option<Instant>,
     /// When the newest was sent that it answered with its vote of this term, on disk.
@@ -62,16 +62,27 @@ pub(super) struct Answers {
 impl LeaderState {
     /// A leadership by votes that were asked for at `since`; `vote_counts` are those that count among the voters.
     pub(super) fn new(term: u64, since: Instant, vote_counts: BTreeSet<NodeId>) -> Self {
-        let backed = |node| (node, Answers { answered: Some(since), backed: Some(since), ..Answers::default() });
-        let answers = vote_counts.into_iter().map(backed).collect();
+        let backed =
+            |node| (node, PeerProgress { answered: Some(since), backed: Some(since), ..PeerProgress::default() });
+        let progress = vote_counts.into_iter().map(backed).collect();
         let (beats, asked) = (VecDeque::new(), BTreeSet::new());
-        LeaderState { term, tenure_ends: since, since, beats, beat: 0, answers, heard_half: since, asked, marker: None }
+        LeaderState {
+            term,
+            tenure_ends: since,
+            since,
+            beats,
+            beat: 0,
+            progress,
+            heard_half: since,
+            asked,
+            marker: None,
+        }
     }
 
     /// A vote that came in after the majority.
     pub(super) fn backed_at_election(&mut self, voter: NodeId) {
-        let answers = self.answers.entry(voter).or_default();
-        answers.backed = answers.backed.max(Some(self.since));
+        let progress = self.progress.entry(voter).or_default();
+        progress.backed = progress.backed.max(Some(self.since));
     }
 
     fn sent_at(&self, beat: u64) -> Option<Instant> {
@@ -104,7 +115,7 @@ impl Election {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let answered = |peer: &&NodeId| {
             leader_state
-                .answers
+                .progress
                 .get(*peer)
                 .and_then(|a| a.answered)
                 .is_some_and(|at| now.since(at) < self.config.silence + self.slack)
@@ -154,17 +165,17 @@ impl Election {
             return;
         }
         let is_voter = self.record.voters.weights.contains_key(&from);
-        let answers = leader_state.answers.entry(from).or_default();
-        answers.answered = answers.answered.max(Some(sent));
-        answers.unwanted = !state.vote_counts || state.retiring;
+        let progress = leader_state.progress.entry(from).or_default();
+        progress.answered = progress.answered.max(Some(sent));
+        progress.unwanted = !state.vote_counts || state.retiring;
         if stand == Stand::Backs && state.vote_counts {
-            answers.backed = answers.backed.max(Some(sent));
+            progress.backed = progress.backed.max(Some(sent));
             // One that has voted in a later term since it backed this leader may have given that vote under an older set.
-            answers.holds = answers.holds.max(state.set);
+            progress.holds = progress.holds.max(state.set);
         }
         let pause = if is_voter { self.config.heartbeat } else { SET_PAUSE };
-        if state.set < self.record.voters.at && answers.set_sent.is_none_or(|at| now.since(at) >= pause) {
-            answers.set_sent = Some(now);
+        if state.set < self.record.voters.at && progress.set_sent.is_none_or(|at| now.since(at) >= pause) {
+            progress.set_sent = Some(now);
             let voters = self.record.voters.clone();
             self.send(from, &Frame::of_set(voters));
         }
@@ -216,7 +227,7 @@ impl Election {
         let mut backed: Vec<(Instant, NodeId)> = Vec::with_capacity(voters.weights.len());
         for node in voters.weights.keys() {
             let own = (*node == self.me && self.backs_itself(leader_state)).then_some(now);
-            backed.extend(own.or_else(|| leader_state.answers.get(node)?.backed).map(|at| (at, *node)));
+            backed.extend(own.or_else(|| leader_state.progress.get(node)?.backed).map(|at| (at, *node)));
         }
         backed.sort_unstable_by(|a, b| b.cmp(a));
         let mut weight = 0;
@@ -253,14 +264,14 @@ impl Election {
         let successors = self.successors();
         let Role::Leader(leader_state) = &mut self.role else { return };
         let answers = |node: &NodeId| {
-            let answered = leader_state.answers.get(node).and_then(|a| a.answered);
+            let answered = leader_state.progress.get(node).and_then(|a| a.answered);
             answered.is_some_and(|at| now.since(at) < self.config.silence)
         };
         let order = in_order(leader_state.term + 1, &successors).into_iter();
         let may = order.filter(|node| *node != self.me && answers(node) && !leader_state.asked.contains(node));
         // Of equals this is the first.
         let next = may.min_by_key(|node| {
-            (leader_state.answers.get(node).is_some_and(|answers| answers.unwanted), self.roaming.contains(node))
+            (leader_state.progress.get(node).is_some_and(|answers| answers.unwanted), self.roaming.contains(node))
         });
         let term = leader_state.term;
         let Some(next) = next else {

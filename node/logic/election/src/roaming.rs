@@ -69,8 +69,8 @@ impl Election {
     pub(super) fn leads_needlessly(&self, now: Instant) -> bool {
         let Role::Leader(leader_state) = &self.role else { return false };
         let could_lead = |node: &NodeId| {
-            let answers = leader_state.answers.get(node).filter(|answers| !answers.unwanted);
-            let answered = answers.and_then(|answers| answers.answered);
+            let progress = leader_state.progress.get(node).filter(|progress| !progress.unwanted);
+            let answered = progress.and_then(|progress| progress.answered);
             !self.roaming.contains(node) && answered.is_some_and(|at| now.since(at) < self.config.silence)
         };
         self.roaming.contains(&self.me) && self.present().iter().any(could_lead)

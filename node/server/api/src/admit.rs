@@ -24,9 +24,9 @@ use skein_kube::status::Status;
 use skein_model::custom::DEFINITION_KIND;
 
 use self::configured::Hook;
-use super::answer::{Answer, add_warnings, failure};
 use super::backend::{ApiRef, Rendered};
 use super::dial::text;
+use super::response::{ApiResponse, add_warnings, failure};
 use super::state::{ApiState, Call};
 use super::write::random_bytes;
 
@@ -63,7 +63,7 @@ impl Warnings {
     }
 
     /// Adds them to whatever has come of their request.
-    pub(crate) fn attach(&self, result: Result<Answer, Status>) -> Result<Answer, Status> {
+    pub(crate) fn attach(&self, result: Result<ApiResponse, Status>) -> Result<ApiResponse, Status> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.is_empty() {
             return result;

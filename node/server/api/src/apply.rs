@@ -11,9 +11,9 @@ use skein_kube::status::Status;
 
 use super::access;
 use super::admit::built_in;
-use super::answer::Answer;
 use super::backend::Rendered;
 use super::read;
+use super::response::ApiResponse;
 use super::routes::{ApiRequest, Target};
 use super::state::ApiState;
 use super::write::{self, Change, RACES_LIMIT};
@@ -22,7 +22,7 @@ use super::write::{self, Change, RACES_LIMIT};
 ///
 /// # Errors
 /// When the body or the result is invalid, other managers own conflicting fields, or every retry lost a race.
-pub async fn apply(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn apply(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?;
     let (namespace, name) = (&*target.object.namespace, target.name());
     let applied = Applied::read(target.resource, namespace, name, &asked.call.body, &options)?;
@@ -39,7 +39,7 @@ pub async fn apply_read(
     target: &Target,
     applied: &Applied,
     options: &ApplyOptions,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     for race in 1.. {
         let found = api.backend.authored(target.object.clone()).await?;
         let step = match found {
@@ -68,7 +68,12 @@ struct Step {
 }
 
 impl Step {
-    async fn carry_out(self, api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+    async fn carry_out(
+        self,
+        api: &Arc<ApiState>,
+        asked: &ApiRequest<'_>,
+        target: &Target,
+    ) -> Result<ApiResponse, Status> {
         let Step { current, mut prepared, change } = self;
         let Some(current) = current else {
             // Permission to patch does not imply permission to create.

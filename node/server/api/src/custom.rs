@@ -11,9 +11,9 @@ use skein_kube::resource;
 use skein_kube::status::Status;
 
 use super::access;
-use super::answer::{Answer, add_warnings, failure, json_answer};
 use super::backend::ApiRef;
 use super::read::{self, Shown};
+use super::response::{ApiResponse, add_warnings, failure, json_answer};
 use super::routes::ApiRequest;
 use super::state::{ApiState, Call};
 use skein_kube::query::Query;
@@ -44,7 +44,7 @@ struct Request<'a> {
 ///
 /// # Errors
 /// When the caller may not make it, or the verb failed.
-pub(crate) async fn serve(api: &Arc<ApiState>, call: &Call, parts: &[&str]) -> Result<Option<Answer>, Status> {
+pub(crate) async fn serve(api: &Arc<ApiState>, call: &Call, parts: &[&str]) -> Result<Option<ApiResponse>, Status> {
     let ["apis", group, version, rest @ ..] = parts else { return Ok(None) };
     let (namespace, plural, rest) = match rest {
         ["namespaces", namespace, plural, rest @ ..] => (*namespace, *plural, rest),
@@ -72,11 +72,11 @@ pub(crate) async fn serve(api: &Arc<ApiState>, call: &Call, parts: &[&str]) -> R
     let action = Action::Resource { verb, group, resource: plural, subresource, namespace, name: about };
     access::permit(api, &call.caller.user, &action).await?;
     let request = Request { api, asked: &asked, view, namespace: namespace.into(), name: name.into(), part };
-    let answer = Box::pin(request.answer(verb)).await;
-    let Some(warning) = &request.served().version().warning else { return answer.map(Some) };
-    let mut answer = answer.unwrap_or_else(|status| failure(&status));
-    add_warnings(answer.headers_mut(), [warning]);
-    Ok(Some(answer))
+    let response = Box::pin(request.answer(verb)).await;
+    let Some(warning) = &request.served().version().warning else { return response.map(Some) };
+    let mut response = response.unwrap_or_else(|status| failure(&status));
+    add_warnings(response.headers_mut(), [warning]);
+    Ok(Some(response))
 }
 
 /// Reads what follows the plural in a path: the object's name, and the subresource.
@@ -105,7 +105,7 @@ impl Request<'_> {
         Some(self.namespace.clone()).filter(|namespace| !namespace.is_empty())
     }
 
-    async fn answer(&self, verb: &str) -> Result<Answer, Status> {
+    async fn answer(&self, verb: &str) -> Result<ApiResponse, Status> {
         let (api, asked, shown) = (self.api, self.asked, Shown::Custom(self.view.clone()));
         let is_in_scope = self.served().definition().namespaced != self.namespace.is_empty();
         let answer = match (verb, self.name.is_empty()) {
@@ -121,7 +121,7 @@ impl Request<'_> {
         read::in_asked_form(asked, answer).await
     }
 
-    async fn get(&self, shown: &Shown) -> Result<Answer, Status> {
+    async fn get(&self, shown: &Shown) -> Result<ApiResponse, Status> {
         let found = self.api.backend.get(self.object(&self.name)).await?;
         let found = found.ok_or_else(|| self.served().not_found(&self.name))?;
         let object = self.view.show(self.api, &found).await?;
@@ -132,7 +132,7 @@ impl Request<'_> {
     }
 
     /// The response to a write.
-    fn respond(&self, code: StatusCode, object: &Value, warnings: &[String]) -> Result<Answer, Status> {
+    fn respond(&self, code: StatusCode, object: &Value, warnings: &[String]) -> Result<ApiResponse, Status> {
         let mut answer = match self.part {
             Part::Scale => json_answer(code, &self.served().scale_or_zero(object)?),
             Part::Whole | Part::Status => json_answer(code, object),

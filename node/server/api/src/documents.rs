@@ -8,9 +8,9 @@ use skein_kube::negotiate::parse_accept;
 use skein_kube::status::Status;
 use skein_kube::{discovery, openapi};
 
-use super::answer::{Answer, bytes_answer, json_answer};
 use super::custom::catalog;
 use super::proxy::aggregated;
+use super::response::{ApiResponse, bytes_answer, json_answer};
 use super::state::ApiState;
 
 /// Whether a path is that of a document which depends on the cluster's state.
@@ -22,7 +22,7 @@ pub(crate) fn is_its(parts: &[&str]) -> bool {
 ///
 /// # Errors
 /// 404 when there is none.
-pub(crate) async fn serve(api: &Arc<ApiState>, parts: &[&str], accept: &str) -> Result<Answer, Status> {
+pub(crate) async fn serve(api: &Arc<ApiState>, parts: &[&str], accept: &str) -> Result<ApiResponse, Status> {
     let (accept, definitions) = (parse_accept(accept), catalog::now(api).await?);
     if parts.first() == Some(&"openapi") {
         let wants_protobuf = accept.iter().any(|entry| entry.media_type.ends_with("+protobuf"));
@@ -44,7 +44,7 @@ pub(crate) async fn serve(api: &Arc<ApiState>, parts: &[&str], accept: &str) -> 
     Ok(bytes_answer(StatusCode::OK, &document.content_type, document.body.to_string()))
 }
 
-fn open_api(definitions: &catalog::Definitions, parts: &[&str], wants_protobuf: bool) -> Option<Answer> {
+fn open_api(definitions: &catalog::Definitions, parts: &[&str], wants_protobuf: bool) -> Option<ApiResponse> {
     let (catalog, [json, protobuf, index]) = (&definitions.catalog, &definitions.documents);
     let text = |value: serde_json::Value| Bytes::from(value.to_string());
     let (content_type, body) = match parts {

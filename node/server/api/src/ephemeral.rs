@@ -13,9 +13,9 @@ use skein_model::ephemeral::{EPHEMERAL_FIELD, stored};
 use skein_model::request::WriteOp;
 
 use super::admit::{built_in, pods};
-use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::Rendered;
 use super::read::{self, object_answer};
+use super::response::{ApiResponse, Versioned, add_warnings};
 use super::routes::{ApiRequest, Target};
 use super::state::ApiState;
 use super::write::{lock, send};
@@ -24,7 +24,7 @@ use super::write::{lock, send};
 ///
 /// # Errors
 /// When one is not valid or would be taken away, the pod does not exist, is being stopped, or is not the one that was seen.
-pub async fn change(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn change(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let options = asked.write_options()?;
     let current = read::object(api, target).await?;
     let Some(key) = current.key.clone() else {

@@ -73,7 +73,7 @@ pub async fn tell(
             other => return other,
         }
     }
-    Err(super::answer::too_many("too many events are being reported; try again", 1))
+    Err(super::response::too_many("too many events are being reported; try again", 1))
 }
 
 /// Deletes the events of clients that are older than they are kept. `now_ms`: milliseconds since the Unix epoch.

@@ -17,10 +17,10 @@ use skein_model::objects::{budget, volume_claim};
 use skein_model::request::WriteOp;
 
 use super::admit::built_in;
-use super::answer::{Answer, status_answer};
 use super::backend::{ApiRef, Rendered};
 use super::read;
 use super::remove::remove;
+use super::response::{ApiResponse, status_answer};
 use super::routes::{ApiRequest, Target};
 use super::state::{ApiState, now_ms};
 use super::write::{RACES_LIMIT, send, until_shown_again};
@@ -29,7 +29,7 @@ use super::write::{RACES_LIMIT, send, until_shown_again};
 ///
 /// # Errors
 /// 429 while a volume of the pod is being moved or a budget does not allow it, else as a deletion.
-pub(super) async fn evict(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub(super) async fn evict(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let mut body = body::decode(asked.content_type(), &asked.call.body)?;
     Box::pin(built_in::of_other_kind(api, asked, target, &mut body, &Value::Null)).await?;
     let mut options = read_delete_options(body["deleteOptions"].take())?;

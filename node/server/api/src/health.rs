@@ -2,7 +2,7 @@
 
 use axum::http::{StatusCode, Uri};
 
-use super::answer::{Answer, text_answer};
+use super::response::{ApiResponse, text_answer};
 use super::state::ApiState;
 use skein_kube::query::Query;
 
@@ -12,7 +12,7 @@ const PING: &str = "ping";
 const STATE: &str = "state";
 
 /// Answers, if the path is one of these.
-pub async fn answer(api: &ApiState, uri: &Uri) -> Option<Answer> {
+pub async fn answer(api: &ApiState, uri: &Uri) -> Option<ApiResponse> {
     let path = uri.path().trim_end_matches('/').strip_prefix('/')?;
     let (name, one) = path.split_once('/').map_or((path, None), |(name, check)| (name, Some(check)));
     let checks: &[&'static str] = match name {

@@ -5,7 +5,6 @@
 
 pub mod access;
 pub mod admit;
-pub mod answer;
 pub mod apply;
 pub mod attribution;
 pub mod audit;
@@ -39,6 +38,7 @@ mod quotas;
 pub mod read;
 pub mod remote_logs;
 pub mod remove;
+pub mod response;
 pub mod routes;
 pub mod scale;
 mod selected;

@@ -14,9 +14,9 @@ use skein_kube::query::Query;
 use skein_kube::status::Status;
 use skein_kube::time::parse_rfc3339;
 
-use super::answer::{Answer, set_content_type, too_many};
 use super::backend::{ApiRef, Backend, LogError, LogRequest, LogStream};
 use super::remote_logs;
+use super::response::{ApiResponse, set_content_type, too_many};
 use super::state::{ApiState, Call, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
 use crate::fairness::streams::Full;
@@ -38,7 +38,7 @@ const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 ///
 /// # Errors
 /// When the container does not exist, has not started, or its node cannot be reached.
-pub async fn serve(api: &Arc<ApiState>, call: &Call, pod: &Value, query: &Query) -> Result<Answer, Status> {
+pub async fn serve(api: &Arc<ApiState>, call: &Call, pod: &Value, query: &Query) -> Result<ApiResponse, Status> {
     let request = log_request(pod, query)?;
     let limit = query.number("limitBytes")?;
     if limit == Some(0) {

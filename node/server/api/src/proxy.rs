@@ -19,9 +19,9 @@ use skein_values::json::elements;
 
 use self::relay::{Relay, unreachable};
 use super::admit::built_in;
-use super::answer::Answer;
 use super::backend::ApiRef;
 use super::dial::{self, ServicePort};
+use super::response::ApiResponse;
 use super::routes::Target;
 use super::state::{ApiState, Call};
 use super::{access, read};
@@ -43,7 +43,7 @@ struct ProxyPath<'a> {
 }
 
 /// Answers a request that another server is to answer; `None` for all others.
-pub(crate) async fn serve(api: &Arc<ApiState>, call: &Call) -> Result<Option<Answer>, Status> {
+pub(crate) async fn serve(api: &Arc<ApiState>, call: &Call) -> Result<Option<ApiResponse>, Status> {
     match ProxyPath::of(call.uri.path()) {
         Some(path) => forward(api, call, path).await.map(Some),
         None => aggregated::serve(api, call).await,
@@ -85,7 +85,11 @@ fn verb_of(method: &Method) -> &'static str {
     }
 }
 
-fn forward<'a>(api: &'a Arc<ApiState>, call: &'a Call, path: ProxyPath<'a>) -> BoxFuture<'a, Result<Answer, Status>> {
+fn forward<'a>(
+    api: &'a Arc<ApiState>,
+    call: &'a Call,
+    path: ProxyPath<'a>,
+) -> BoxFuture<'a, Result<ApiResponse, Status>> {
     Box::pin(async move {
         let (namespace, id, resource) = (decode_part(path.namespace)?, decode_part(path.id)?, path.resource);
         // Roles name the whole of `http:web:80`, as in Kubernetes.
@@ -143,7 +147,7 @@ async fn connect(api: &ApiState, target: &Target, object: &Value, port: &str) ->
     Ok((dial::to_pod(api, object, port).await?, host))
 }
 
-fn moved(to: &str) -> Result<Answer, Status> {
+fn moved(to: &str) -> Result<ApiResponse, Status> {
     let answer = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(header::LOCATION, to);
     answer.body(Body::empty()).map_err(|error| Status::bad_request(error.to_string()))
 }

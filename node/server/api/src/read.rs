@@ -13,11 +13,11 @@ use skein_kube::resource::Resource;
 use skein_kube::status::Status;
 use skein_kube::table::IncludeObject;
 
-use super::answer::{Answer, Managed, Versioned, bytes_answer, json_answer, set_version};
 use super::backend::{ApiRef, Authored, Rendered};
 use super::hub::Client;
 use super::managers;
 use super::paging::Page;
+use super::response::{ApiResponse, Managed, Versioned, bytes_answer, json_answer, set_version};
 use super::routes::{ApiRequest, Target};
 use super::state::ApiState;
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
@@ -78,7 +78,7 @@ pub(crate) fn set_managed_fields(resource: &Resource, object: &mut Value, author
 ///
 /// # Errors
 /// When the object does not exist or the form cannot be had.
-pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let form = form(asked)?;
     let object = match form {
         Form::Table(..) => object(api, target).await?,
@@ -88,7 +88,12 @@ pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Res
 }
 
 /// Answers with one object, in the form that the client asked for.
-pub(crate) fn one(asked: &ApiRequest<'_>, resource: &Shown, object: &Value, version: u64) -> Result<Answer, Status> {
+pub(crate) fn one(
+    asked: &ApiRequest<'_>,
+    resource: &Shown,
+    object: &Value,
+    version: u64,
+) -> Result<ApiResponse, Status> {
     let mut bytes = Vec::new();
     write_object(resource, form(asked)?, object, version, true, &mut bytes);
     bytes.push(b'\n');
@@ -97,7 +102,7 @@ pub(crate) fn one(asked: &ApiRequest<'_>, resource: &Shown, object: &Value, vers
 
 /// Answers a request with an object as it is, after a write.
 #[must_use]
-pub fn object_answer(api: &ApiState, resource: &Resource, code: StatusCode, object: &Rendered) -> Answer {
+pub fn object_answer(api: &ApiState, resource: &Resource, code: StatusCode, object: &Rendered) -> ApiResponse {
     let version = api.hub.version_of(object);
     let converted = convert::from_stored(resource, &object.value);
     let mut answer = json_answer(code, &Versioned { value: converted.as_ref().unwrap_or(&object.value), version });
@@ -113,15 +118,15 @@ pub(crate) struct Written(pub(crate) u64);
 ///
 /// # Errors
 /// When the answer cannot be read again, which is a defect.
-pub async fn in_asked_form(asked: &ApiRequest<'_>, answer: Answer) -> Result<Answer, Status> {
+pub async fn in_asked_form(asked: &ApiRequest<'_>, response: ApiResponse) -> Result<ApiResponse, Status> {
     if negotiate::form(&parse_accept(asked.accept)) != Some(negotiate::Form::Metadata) {
-        return Ok(answer);
+        return Ok(response);
     }
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let bytes = to_bytes(body, usize::MAX).await.map_err(|error| Status::internal(&error.to_string()))?;
     let object: Value = serde_json::from_slice(&bytes).map_err(|error| Status::internal(&error.to_string()))?;
     let body = if object["kind"] == "Status" { Body::from(bytes) } else { Body::from(partial(&object).to_string()) };
-    Ok(Answer::from_parts(head, body))
+    Ok(ApiResponse::from_parts(head, body))
 }
 
 /// Refuses a client that takes only tables or metadata, where there is no stored object to make them of.
@@ -143,7 +148,7 @@ pub(crate) async fn list(
     asked: &ApiRequest<'_>,
     resource: Shown,
     namespace: Option<Arc<str>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let form = form(asked)?;
     let selector = Selector::of(asked, &resource)?;
     // Before the list is read: it holds at least what the log holds now.
@@ -219,7 +224,7 @@ pub(crate) async fn watch(
     asked: &ApiRequest<'_>,
     resource: Shown,
     namespace: Option<Arc<str>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let form = form(asked)?;
     let selector = Selector::of(asked, &resource)?;
     let wants_initial = asked.query.get("sendInitialEvents").filter(|text| !text.is_empty());

@@ -19,11 +19,11 @@ use skein_values::kind::IMMORTAL_NAMESPACES;
 use skein_values::storage::MOVING_ANNOTATION;
 
 use super::admit::built_in;
-use super::answer::{Answer, add_warnings, status_answer};
 use super::backend::{ApiRef, Rendered};
 use super::claims;
 use super::derived::{is_derived, why_recreated, why_undeletable};
 use super::read::{self, object_answer};
+use super::response::{ApiResponse, add_warnings, status_answer};
 use super::routes::{ApiRequest, Target};
 use super::state::{ApiState, now_ms};
 use super::write::{After, Change, lock, send, update, write_record};
@@ -49,7 +49,7 @@ const OWNS_PODS: [&Resource; 6] = [
 ///
 /// # Errors
 /// When the object does not exist, is not the one that is meant, or may not be deleted in this way.
-pub async fn one(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn one(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let options = options(asked)?;
     let (current, _) = read::managed(api, target).await?;
     remove(api, asked, target, &current, &options).await
@@ -64,7 +64,7 @@ pub async fn collection(
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     if !resource.allows("deletecollection") {
         return Err(Status::method_not_allowed(asked.call.method.as_str()));
     }
@@ -91,7 +91,7 @@ pub(super) async fn remove(
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let if_heads = allowed(api, target, current, options)?;
     Box::pin(built_in::deletion(api, asked, target, current, options)).await?;
     let Some(key) = current.key.clone() else {
@@ -168,7 +168,7 @@ async fn remove_unstored(
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     // It stands for a copy that is leaving its node. `kubectl drain` repeats a request that gets this code.
     if let Some(progress) = current.value["metadata"]["annotations"][MOVING_ANNOTATION].as_str() {
         return Err(Status::new(429, "TooManyRequests", format!("Cannot empty this node yet: the volume {progress}")));
@@ -189,7 +189,7 @@ async fn remove_unstored(
 
 /// Handles deleting a derived object. In Kubernetes a controller recreates it with a new uid, which tells waiting
 /// clients that the deletion finished. Here it never disappears, so the response names no deleted incarnation.
-fn there_again(api: &ApiState, target: &Target, current: &Rendered) -> Answer {
+fn there_again(api: &ApiState, target: &Target, current: &Rendered) -> ApiResponse {
     let mut value = (*current.value).clone();
     if let Some(metadata) = value["metadata"].as_object_mut() {
         metadata.remove("uid");
@@ -231,7 +231,7 @@ async fn end_sooner(
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let has_s = current.value["metadata"]["deletionGracePeriodSeconds"].as_u64().unwrap_or(DEFAULT_GRACE_S);
     let seconds = options.grace_period_seconds.filter(|seconds| u64::from(*seconds) < has_s);
     // It only looks terminating, and would stay if its node returned.
@@ -435,7 +435,7 @@ async fn mark_deleted(
     current: &Rendered,
     options: &DeleteOptions,
     (key, finalizers, if_heads): (ObjectKey, Vec<String>, Option<Vec<WriteId>>),
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let metadata = &current.value["metadata"];
     let mut edits = Vec::new();
     let has_s = metadata["deletionGracePeriodSeconds"].as_u64();
@@ -475,14 +475,14 @@ fn deleted(
     current: &Rendered,
     options: &DeleteOptions,
     warnings: &[String],
-) -> Answer {
-    let mut answer = if target.resource.returns_deleted_object() {
+) -> ApiResponse {
+    let mut response = if target.resource.returns_deleted_object() {
         object_answer(api, target.resource, StatusCode::OK, &at_its_end(target, current, options))
     } else {
         status_answer(StatusCode::OK, &status::deleted(target.resource, target.name(), uid_of(current)))
     };
-    add_warnings(answer.headers_mut(), warnings);
-    answer
+    add_warnings(response.headers_mut(), warnings);
+    response
 }
 
 /// The object as shown after deletion. A pod's containers keep running for a while.

@@ -11,11 +11,11 @@ use skein_kube::resource::{MEASURED, Resource, Subresource, TOKEN_REVIEWS};
 use skein_kube::status::Status;
 use skein_kube::{body, review};
 
-use super::answer::{Answer, bytes_answer, json_answer};
 use super::backend::ApiRef;
 use super::hub::Client;
 use super::paths::{self, Route};
 use super::read::{self, Shown};
+use super::response::{ApiResponse, bytes_answer, json_answer};
 use super::state::{ApiState, Call};
 use super::table::Reply;
 use super::{access, custom, documents, ephemeral, evict, logs, remove, scale, status, streams, usage, write};
@@ -86,7 +86,7 @@ pub(crate) fn serve(api: &Arc<ApiState>, call: Call) -> Reply<'_> {
     })
 }
 
-async fn dispatch(api: &Arc<ApiState>, call: Call) -> Result<Answer, Status> {
+async fn dispatch(api: &Arc<ApiState>, call: Call) -> Result<ApiResponse, Status> {
     if let Some((node, page)) = usage::kubelet::route(call.path()).filter(|_| reads(&call)) {
         return usage::kubelet::serve(api, &call, node, page).await;
     }
@@ -150,7 +150,7 @@ async fn collection(
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     match asked.call.method {
         _ if reads(asked.call) && MEASURED.contains(&resource) => usage::list(api, asked, resource, namespace).await,
         _ if MEASURED.contains(&resource) => Err(not_allowed(asked.call)),
@@ -165,7 +165,7 @@ async fn collection(
     }
 }
 
-async fn object_verb(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+async fn object_verb(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     match asked.call.method {
         _ if reads(asked.call) && MEASURED.contains(&target.resource) => usage::get(api, asked, target).await,
         _ if MEASURED.contains(&target.resource) => Err(not_allowed(asked.call)),
@@ -183,7 +183,7 @@ async fn part_verb(
     asked: &ApiRequest<'_>,
     target: &Target,
     part: Subresource,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     match (part, &asked.call.method) {
         (Subresource::Status | Subresource::Approval, _) if reads(asked.call) => read::get(api, asked, target).await,
         (Subresource::Status | Subresource::Approval, &Method::PUT | &Method::PATCH) => {

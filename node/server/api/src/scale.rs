@@ -16,8 +16,8 @@ use skein_kube::status::Status;
 use skein_kube::structure::{FieldValidation, normalise};
 
 use super::admit::built_in;
-use super::answer::{Answer, Versioned, add_warnings, json_answer};
 use super::backend::Rendered;
+use super::response::{ApiResponse, Versioned, add_warnings, json_answer};
 use super::routes::{ApiRequest, Target};
 use super::state::ApiState;
 use super::write::{Change, lock, update};
@@ -27,7 +27,7 @@ use super::{apply, read};
 ///
 /// # Errors
 /// When the object does not exist or has no scale.
-pub async fn get(api: &ApiState, target: &Target) -> Result<Answer, Status> {
+pub async fn get(api: &ApiState, target: &Target) -> Result<ApiResponse, Status> {
     let current = read::object(api, target).await?;
     answer(api, target, &current, &[])
 }
@@ -36,7 +36,7 @@ pub async fn get(api: &ApiState, target: &Target) -> Result<Answer, Status> {
 ///
 /// # Errors
 /// When the number is not valid, or the object is not the one that the client saw.
-pub async fn replace(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn replace(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let scale = body::decode(asked.content_type(), &asked.call.body)?;
     let current = read::object(api, target).await?;
     let lock = lock(api, target, &current, scale["metadata"]["resourceVersion"].as_str())?;
@@ -47,7 +47,7 @@ pub async fn replace(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Targe
 ///
 /// # Errors
 /// When the patch cannot be applied, or as [`replace`].
-pub async fn patch(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn patch(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     if is_apply(asked.content_type()) {
         return applied(api, asked, target).await;
     }
@@ -62,7 +62,7 @@ pub async fn patch(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target)
 }
 
 /// Answers an apply of a scale: the manager owns the replica count, in addition to its other applied fields.
-async fn applied(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+async fn applied(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?.of_part(Subresource::Scale);
     // Applying a scale never creates the object.
     let current = read::object(api, target).await?;
@@ -79,11 +79,11 @@ async fn applied(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -
         shown["spec"]["replicas"] = body["spec"]["replicas"].clone();
     }
     let current = Rendered { value: shown.into(), ..(*current).clone() };
-    let mut answer = answer(api, target, &current, &[])?;
+    let mut response = answer(api, target, &current, &[])?;
     for warning in written.headers().get_all(WARNING) {
-        answer.headers_mut().append(WARNING, warning.clone());
+        response.headers_mut().append(WARNING, warning.clone());
     }
-    Ok(answer)
+    Ok(response)
 }
 
 async fn set(
@@ -93,7 +93,7 @@ async fn set(
     current: &Rendered,
     mut scale: Value,
     lock: Option<Vec<WriteId>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let options = asked.write_options()?;
     let mut warnings = Vec::new();
     if let Some(fields) = scale.as_object_mut().filter(|_| options.field_validation != FieldValidation::Strict) {
@@ -131,7 +131,7 @@ async fn admitted(
     with_scale(target.resource, &current.value, scale)
 }
 
-fn answer(api: &ApiState, target: &Target, current: &Rendered, warnings: &[String]) -> Result<Answer, Status> {
+fn answer(api: &ApiState, target: &Target, current: &Rendered, warnings: &[String]) -> Result<ApiResponse, Status> {
     let scale = scale_of(target.resource, &current.value)?;
     let version = api.hub.version_of(current);
     let mut answer = json_answer(StatusCode::OK, &Versioned { value: &scale, version });

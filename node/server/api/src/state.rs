@@ -32,7 +32,6 @@ use super::access::{self, Caller, authenticate, impersonate, strict};
 use super::admit::Warnings;
 use super::admit::configured::{self, Configured};
 use super::admit::stored::Verdicts;
-use super::answer::{self, Answer, too_many};
 use super::audit::entry::HUNG_UP;
 use super::audit::{Audit, Entry};
 use super::backend::Backend;
@@ -42,6 +41,7 @@ use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
 use super::proxy::aggregated::Discovered;
 use super::quotas::QuotaLocks;
 use super::read::Texts;
+use super::response::{self, ApiResponse, too_many};
 use super::streams::CLIENTS_LIMIT;
 use super::table::{self, Endpoint, Reply, Route, Table, Upload};
 use super::usage::kubelet;
@@ -327,7 +327,7 @@ impl ApiState {
         origin: Origin,
         certificate: Option<&'a ClientCertificate>,
         mut request: Request<Body>,
-    ) -> BoxFuture<'a, Answer> {
+    ) -> BoxFuture<'a, ApiResponse> {
         Box::pin(async move {
             let table = self.table();
             let route = table.as_ref().and_then(|table| table.find(request.method(), request.uri().path()));
@@ -343,7 +343,7 @@ impl ApiState {
             let limit = route.map_or(REQUEST_LIMIT, |route| route.timeout);
             let work = Box::pin(self.admitted(origin, certificate, route, request, &mut line));
             let handled = self.limited(limit, work).instrument(span.clone()).await;
-            let mut answer = handled.unwrap_or_else(|status| answer::failure(&status));
+            let mut answer = handled.unwrap_or_else(|status| response::failure(&status));
             if let Some(login) = login.filter(|_| answer.status() == StatusCode::UNAUTHORIZED) {
                 answer.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(login.challenge));
             }
@@ -354,7 +354,7 @@ impl ApiState {
     }
 
     /// Serves a request of the daemon with the time limit and the audit entry of a client's.
-    pub(crate) async fn serve_audited(self: &Arc<Self>, call: Call) -> Result<Answer, Status> {
+    pub(crate) async fn serve_audited(self: &Arc<Self>, call: Call) -> Result<ApiResponse, Status> {
         let mut line = AuditGuard::begin(self.clone(), Entry::of(call.origin, &call.method, &call.uri, &call.headers));
         line.entry().set_caller(&call.caller);
         let result = self.limited(REQUEST_LIMIT, Box::pin(self.serve_kubernetes(call))).await;
@@ -362,7 +362,7 @@ impl ApiState {
         result
     }
 
-    async fn limited(&self, limit: Duration, work: Reply<'_>) -> Result<Answer, Status> {
+    async fn limited(&self, limit: Duration, work: Reply<'_>) -> Result<ApiResponse, Status> {
         let work = AssertUnwindSafe(work).catch_unwind();
         match tokio::time::timeout(limit, work).await {
             Ok(Ok(result)) => result,
@@ -385,22 +385,22 @@ impl ApiState {
         route: Option<&Route<()>>,
         request: Request<Body>,
         line: &mut AuditGuard,
-    ) -> Result<Answer, Status> {
+    ) -> Result<ApiResponse, Status> {
         if route.is_none() && !paths::is_routed(request.uri().path()) {
             let (user, _) = self.user(origin, certificate, request.headers(), table::audiences(None)).await?;
             line.entry().set_caller(&Caller::of(user));
             return Err(Status::no_such_resource());
         }
-        if let Some(answer) = health::answer(self, request.uri()).await {
+        if let Some(response) = health::answer(self, request.uri()).await {
             line.entry().mark_health_check();
-            return Ok(answer);
+            return Ok(response);
         }
         let endpoint = route.map(|route| &route.endpoint);
         match (endpoint, request.method()) {
             (Some(Endpoint::Files(find)), &Method::GET | &Method::HEAD) => {
-                if let Some(answer) = find(request.uri().path()) {
+                if let Some(response) = find(request.uri().path()) {
                     line.entry().mark_health_check();
-                    return Ok(answer);
+                    return Ok(response);
                 }
             }
             (Some(Endpoint::Anonymous(handler)), &Method::POST) => {
@@ -431,7 +431,7 @@ impl ApiState {
         warnings.attach(self.serve_kubernetes(call).await)
     }
 
-    async fn serve_metrics(self: &Arc<Self>, call: &Call) -> Result<Answer, Status> {
+    async fn serve_metrics(self: &Arc<Self>, call: &Call) -> Result<ApiResponse, Status> {
         // This port is both the API server's and the kubelet's, and either's right will do.
         let by_path = access::permit(self, &call.caller.user, &access::path_action(&call.method, call.path())).await;
         if by_path.is_err() && kubelet::permit_here(self, call).await.is_err() {
@@ -439,10 +439,10 @@ impl ApiState {
         }
         self.backend.measure(&self.metrics).await;
         let text = self.metrics.render() + &kubelet::further_here(self, call).await?;
-        Ok(answer::bytes_answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text))
+        Ok(response::bytes_answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text))
     }
 
-    async fn serve_kubernetes(self: &Arc<Self>, call: Call) -> Result<Answer, Status> {
+    async fn serve_kubernetes(self: &Arc<Self>, call: Call) -> Result<ApiResponse, Status> {
         if !self.backend.has_state().await {
             return Err(Status::unavailable(LOST_STATE, 5));
         }

@@ -22,10 +22,10 @@ use skein_model::request::WriteOp;
 use skein_model::slot::SLOT_KIND;
 
 use super::admit::built_in;
-use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::{Authored, Rendered};
 use super::read::{self, object_answer};
 use super::remove;
+use super::response::{ApiResponse, Versioned, add_warnings};
 use super::routes::{ApiRequest, Target};
 use super::state::ApiState;
 use super::write::{RACES_LIMIT, edits, lock, send, until_shown_again, wait_to_see};
@@ -36,7 +36,7 @@ mod signing;
 ///
 /// # Errors
 /// When it is not valid, the object does not exist, or is not the one that the client saw.
-pub async fn write(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn write(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     for race in 1.. {
         let (current, authored) = read::managed(api, target).await?;
         let old = Versioned { value: &current.value, version: api.hub.version_of(&current) }.to_value();
@@ -96,7 +96,7 @@ async fn keep(
     (current, authored): (&Rendered, &Authored),
     written: WrittenStatus,
     if_heads: Option<Vec<WriteId>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let WrittenStatus { mut status, applied, annotations, mut warnings, .. } = written;
     let mut notes = Vec::new();
     if let Some(applied) = applied.filter(|_| !derives_status(target.resource)) {

@@ -24,9 +24,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 use super::admit::built_in;
-use super::answer::{Answer, too_many};
 use super::backend::{ApiRef, Backend, Rendered};
 use super::logs;
+use super::response::{ApiResponse, too_many};
 use super::routes::ApiRequest;
 use super::state::{ApiState, Call};
 use super::stream_kind::StreamKind;
@@ -64,7 +64,7 @@ pub async fn serve(
     asked: &ApiRequest<'_>,
     pod: &Rendered,
     part: Subresource,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     Box::pin(admit(api, asked, &pod.value, part)).await?;
     let forwards = part == Subresource::PortForward;
     let (sockets, streams): (&[&'static str], _) =
@@ -201,7 +201,7 @@ impl Upgrade {
     }
 
     /// Returns the upgrade response and serves the session in a separate task.
-    fn begin(self, api: &Arc<ApiState>, call: &Call, client: Client, permit: OwnedSemaphorePermit) -> Answer {
+    fn begin(self, api: &Arc<ApiState>, call: &Call, client: Client, permit: OwnedSemaphorePermit) -> ApiResponse {
         let is_spdy = self.is_spdy();
         let (stop, tasks) = (api.stop.child_token(), api.session_tasks.clone());
         let over = call.credential.clone().over(api.clone());

@@ -19,8 +19,8 @@ use skein_pki::token::API_AUDIENCE;
 
 use crate::access::credential::Credential;
 use crate::access::{self, Caller, visible};
-use crate::answer::{Answer, json_answer};
 use crate::logs::gone::GonePods;
+use crate::response::{ApiResponse, json_answer};
 use crate::routes::Target;
 use crate::state::{ApiState, Call, Origin, REQUEST_LIMIT};
 
@@ -41,7 +41,7 @@ pub enum Access {
 }
 
 /// What a handler returns.
-pub type Reply<'a> = BoxFuture<'a, Result<Answer, Status>>;
+pub type Reply<'a> = BoxFuture<'a, Result<ApiResponse, Status>>;
 /// Answers a request of type `R`, given its feature's state.
 pub type Handler<S, R> = for<'a> fn(&'a S, &'a Arc<ApiState>, R) -> Reply<'a>;
 /// Answers a request whose body has been read.
@@ -72,7 +72,7 @@ pub struct Login {
 }
 
 pub(crate) enum Endpoint<S> {
-    Files(fn(&str) -> Option<Answer>),
+    Files(fn(&str) -> Option<ApiResponse>),
     Anonymous(Boxed<S, (Origin, Body)>),
     Upload(Login, Boxed<S, Upload>),
     Call(Method, Access, Boxed<S, Call>),
@@ -100,7 +100,7 @@ impl<S: Send + Sync + 'static> Route<S> {
 
     /// Files that anybody may read without a token, and that the audit log leaves out.
     #[must_use]
-    pub fn public_files(path: &'static str, find: fn(&str) -> Option<Answer>) -> Self {
+    pub fn public_files(path: &'static str, find: fn(&str) -> Option<ApiResponse>) -> Self {
         Self::new(path, Endpoint::Files(find))
     }
 
@@ -176,7 +176,7 @@ impl Route<()> {
     }
 
     /// Answers an authenticated request, by rules 1 to 3.
-    pub(crate) async fn serve(&self, api: &Arc<ApiState>, call: Call) -> Result<Answer, Status> {
+    pub(crate) async fn serve(&self, api: &Arc<ApiState>, call: Call) -> Result<ApiResponse, Status> {
         let Endpoint::Call(method, access, handler) = &self.endpoint else { return Err(Status::no_such_resource()) };
         let name = self.path.trim_start_matches("/skein/v1/");
         let user = &call.caller.user;

@@ -13,10 +13,10 @@ use skein_kube::status::Status;
 use skein_kube::usage::{self, SampleWindow, Usage};
 use skein_model::status::{Use, Uses};
 
-use super::answer::{Answer, json_answer};
 use super::backend::{ApiRef, Backend, NodeUsage, Rendered, Used};
 use super::logs::id_of_node;
 use super::read;
+use super::response::{ApiResponse, json_answer};
 use super::routes::{ApiRequest, Target};
 use super::state::ApiState;
 
@@ -35,7 +35,7 @@ pub async fn list(
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     plain(asked)?;
     let of = measured(resource);
     let objects = read::selected(api, asked, read::Shown::BuiltIn(of), namespace).await?;
@@ -47,7 +47,7 @@ pub async fn list(
 ///
 /// # Errors
 /// When there is no such object, or what it uses is not known.
-pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     plain(asked)?;
     let of = measured(target.resource);
     let object = ApiRef { kind: of.kind(), ..target.object.clone() };

@@ -19,12 +19,12 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
-use super::answer::{Answer, set_content_type, too_many};
 use super::backend::Rendered;
 use super::custom::is_missing;
 use super::hub::{Client, Entry, Refused, Snapshot, Start, Subscription};
 use super::read::Shown;
 use super::read::list::piece_length;
+use super::response::{ApiResponse, set_content_type, too_many};
 use super::state::{ApiState, Call};
 use crate::fairness::streams::Full;
 use crate::metrics::Metrics;
@@ -97,7 +97,7 @@ pub enum Begin {
 /// # Errors
 /// When too many are open, or the daemon stops. A position that is not in the log (any more) is no error here: the
 /// answer is a stream that reports it, since that is what clients recover from.
-pub async fn serve(api: &Arc<ApiState>, call: &Call, request: WatchRequest) -> Result<Answer, Status> {
+pub async fn serve(api: &Arc<ApiState>, call: &Call, request: WatchRequest) -> Result<ApiResponse, Status> {
     let upgrade = socket::agree(call).await?;
     let share = api.watches.take(call.caller.own()).map_err(|full| {
         let message = match full {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use skein_api::answer::{Answer, json_answer};
 use skein_api::http::StatusCode;
+use skein_api::response::{ApiResponse, json_answer};
 use skein_api::state::Call;
 use skein_kube::query::Query;
 use skein_kube::status::Status;
@@ -16,7 +16,7 @@ pub(crate) use skein_wire::sync::{MAX_TIMEOUT_SECONDS, MemberSync, Synced};
 /// How many requests may wait at once; further ones are refused. Each makes work for all members.
 const MAX_WAITING: usize = 8;
 
-pub(crate) async fn serve(inspector: &Inspector, call: &Call) -> Result<Answer, Status> {
+pub(crate) async fn serve(inspector: &Inspector, call: &Call) -> Result<ApiResponse, Status> {
     static WAITING: Semaphore = Semaphore::const_new(MAX_WAITING);
     let seconds = Query::parse(call.uri.query())?.number("timeoutSeconds")?.unwrap_or(MAX_TIMEOUT_SECONDS);
     if !(1..=MAX_TIMEOUT_SECONDS).contains(&seconds) {

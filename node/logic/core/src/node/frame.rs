@@ -118,7 +118,7 @@ pub(crate) enum Frame {
     /// The coordinator's answers.
     Reserved {
         /// Each with its request's id.
-        answers: Vec<(u64, reservation::Answer)>,
+        answers: Vec<(u64, reservation::ReservationReply)>,
     },
     /// Ends the reservations of creates that have yielded to another.
     Release {

@@ -59,9 +59,9 @@ const MAX_HELD: usize = 65_536;
 pub const UNRESERVED: &str = "the node that coordinates this name did not answer, so the same name may have been created elsewhere too; \
                               the two would be merged";
 
-/// A coordinator's answer.
+/// A coordinator's reply to a reservation request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum ReservationReply {
     /// The name is reserved for this request.
     Reserved,
     /// It is reserved for another, or has an incarnation that the requester has not heard of.
@@ -253,8 +253,8 @@ impl Node {
             }
             match waiting.tally.next_to_ask(now.mono, self.me) {
                 Some(node) if node == self.me => {
-                    let answer = self.reserve(now, (node, token), &waiting.key);
-                    waiting.tally.answered(now.mono, timeout, node, answer);
+                    let reply = self.reserve(now, (node, token), &waiting.key);
+                    waiting.tally.answered(now.mono, timeout, node, reply);
                 }
                 Some(peer) if self.can_ask(&peer) => {
                     requests.reservations.entry(peer).or_default().push((token, waiting.key.clone()));
@@ -335,9 +335,9 @@ impl Node {
     }
 
     /// A coordinator has answered. What it had of those names has come before.
-    pub(super) fn reservations_answered(&mut self, now: Now, from: NodeId, answers: &[(u64, Answer)]) {
+    pub(super) fn reservations_answered(&mut self, now: Now, from: NodeId, replies: &[(u64, ReservationReply)]) {
         let mut requests = Requests::default();
-        for &(token, answer) in answers {
+        for &(token, answer) in replies {
             let Some(mut waiting) = self.reservations.waiting.remove(&token) else { continue };
             waiting.tally.answered(now.mono, self.silence_timeout(), from, answer);
             self.advance(now, token, waiting, &mut requests);
@@ -360,11 +360,11 @@ impl Node {
         }
         let (mut answers, mut news) = (Vec::new(), Vec::new());
         for (token, key) in keys.iter().take(MAX_PENDING_WRITES).filter(|(_, key)| key.check()) {
-            let answer = self.reserve(now, (from, *token), key);
-            if answer == Answer::Taken {
+            let reply = self.reserve(now, (from, *token), key);
+            if reply == ReservationReply::Taken {
                 news.extend(self.store.all_since(&key.name_key(), &[]));
             }
-            answers.push((*token, answer));
+            answers.push((*token, reply));
         }
         for envelopes in batches(news) {
             self.send(from, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);
@@ -372,7 +372,7 @@ impl Node {
         self.send(from, &Frame::Reserved { answers }, None);
     }
 
-    fn reserve(&mut self, now: Now, by: (NodeId, u64), key: &ObjectKey) -> Answer {
+    fn reserve(&mut self, now: Now, by: (NodeId, u64), key: &ObjectKey) -> ReservationReply {
         let Reservations { held, expiries, .. } = &mut self.reservations;
         while let Some((_, name)) = expiries.pop_front_if(|(until, _)| *until <= now.mono) {
             if held.get(&name).is_some_and(|held| held.until <= now.mono) {
@@ -386,11 +386,11 @@ impl Node {
             || self.store.is_over(key)
             || expiries.len() >= MAX_HELD
         {
-            return Answer::Taken;
+            return ReservationReply::Taken;
         }
         let until = now.mono + HELD_FOR;
         held.insert(name.clone(), Held { key: key.clone(), by, until });
         expiries.push_back((until, name));
-        Answer::Reserved
+        ReservationReply::Reserved
     }
 }

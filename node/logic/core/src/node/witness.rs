@@ -16,7 +16,7 @@ use std::time::Duration;
 use rand::RngExt;
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Rng};
-use skein_model::witness::{Answer, Health, MAX_REASON_CHARS, PairId, Reply, Request, SLOW};
+use skein_model::witness::{Health, MAX_REASON_CHARS, PairId, Reply, Request, SLOW, WitnessReply};
 
 /// How long a node with leased pods is without a majority before it claims. A change of leader takes less.
 const CLAIM_AFTER: Duration = Duration::from_millis(500);
@@ -212,24 +212,28 @@ impl Witness {
         };
         // A node without a majority may be cut off, and its request then waits for its own link. Only a claim that has won shows otherwise.
         let was_apart = self.no_majority_since.is_some() || sent < self.no_majority_until;
-        let has_won = matches!((request, answer), (Request::Claim(_), Answer::ClaimedBy(winner)) if winner == me);
+        let has_won = matches!((request, answer), (Request::Claim(_), WitnessReply::ClaimedBy(winner)) if winner == me);
         self.answered(now, (has_won || !was_apart).then(|| now.since(sent)));
         let current = self.pair.map(|(pair, _)| pair);
         match (request, answer) {
-            (Request::Mark(pair), Answer::Done) => {
+            (Request::Mark(pair), WitnessReply::Done) => {
                 // A marker that comes too late for its leader must not be followed by others without end.
                 (self.ended, self.write_at) = (None, now + CLAIM_RETRY);
                 return Some(Outcome::Marked(pair));
             }
             (Request::End(pair), _) => self.ended = self.ended.filter(|ended| *ended != pair),
-            (Request::Claim(pair), Answer::ClaimedBy(winner)) if winner == me || injected::is(Bug::LoserGoesOn) => {
+            (Request::Claim(pair), WitnessReply::ClaimedBy(winner))
+                if winner == me || injected::is(Bug::LoserGoesOn) =>
+            {
                 self.claim_at = now + CLAIM_RETRY;
                 return self.no_majority_since.map(|since| Outcome::Won(pair, since));
             }
-            (Request::Claim(pair), Answer::ClaimedBy(_)) => self.lost = Some(pair),
+            (Request::Claim(pair), WitnessReply::ClaimedBy(_)) => self.lost = Some(pair),
             // The share may be back with its files in a moment.
             (Request::Claim(_), _) => self.claim_at = now + RETRY,
-            (Request::Check(pair), Answer::ClaimedBy(_) | Answer::NoMarker) if pair == current => self.spent = pair,
+            (Request::Check(pair), WitnessReply::ClaimedBy(_) | WitnessReply::NoMarker) if pair == current => {
+                self.spent = pair
+            }
             (Request::Check(_) | Request::Mark(_), _) => {}
         }
         None

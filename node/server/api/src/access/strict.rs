@@ -13,8 +13,8 @@ use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteError, WriteOp, WriteRequest};
 
 use super::credential::{Credential, RECHECK_INTERVAL};
-use crate::answer::refused_otherwise;
 use crate::backend::ApiRef;
+use crate::response::refused_otherwise;
 use crate::routes::Target;
 use crate::state::{ApiState, Call};
 

@@ -10,9 +10,9 @@ use skein_kube::time::rfc3339;
 use skein_kube::{body, review};
 use skein_pki::token::{API_AUDIENCE, AccountClaims, BoundObject, Claims, MAX_TTL_S};
 
-use super::super::answer::{Answer, json_answer};
 use super::super::backend::{ApiRef, Rendered};
 use super::super::read;
+use super::super::response::{ApiResponse, json_answer};
 use super::super::routes::{ApiRequest, Target};
 use super::super::state::{ApiState, now_ms};
 use super::authenticate::verify;
@@ -32,7 +32,7 @@ const TOKEN_REQUEST: &str = "TokenRequest";
 ///
 /// # Errors
 /// When the account or bound object does not exist, or the request is invalid.
-pub async fn create(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn create(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let mut request = body::decode(asked.content_type(), &asked.call.body)?;
     let (spec, problems) = (&request["spec"], problems_of(&request["spec"]));
     if !problems.is_empty() {

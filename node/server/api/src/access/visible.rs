@@ -9,8 +9,8 @@ use skein_kube::status::Status;
 use skein_netplan::reference::{ReferenceKind, without_foreign_names};
 
 use crate::access;
-use crate::answer::Answer;
 use crate::backend::Stopped;
+use crate::response::ApiResponse;
 use crate::state::ApiState;
 
 /// What a user may list, remembered by kind and namespace.
@@ -51,7 +51,7 @@ pub async fn visible_lines(api: &ApiState, user: &User, lines: &[String]) -> Res
 pub(crate) async fn hide_others(
     api: &ApiState,
     user: &User,
-    outcome: &mut Result<Answer, Status>,
+    outcome: &mut Result<ApiResponse, Status>,
 ) -> Result<(), Stopped> {
     let known = api.known.now(&*api.backend).await?;
     let mut rights = Rights::of(&known.policy, user);

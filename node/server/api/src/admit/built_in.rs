@@ -14,9 +14,9 @@ use skein_kube::structure::{FieldValidation, normalise};
 use skein_kube::{body, convert, defaults, zeros};
 
 use super::{Attributes, Convert, Operation, Version, is_needed, write_options};
-use crate::answer::Versioned;
 use crate::backend::{ApiRef, Rendered};
 use crate::dial::text;
+use crate::response::Versioned;
 use crate::routes::{ApiRequest, Target};
 use crate::state::{ApiState, Call};
 use crate::write::preview;

@@ -11,10 +11,10 @@ use skein_values::json::elements;
 
 use super::Request;
 use super::write::{Attempt, Current, RACES_LIMIT};
-use crate::answer::{Answer, add_warnings, json_answer, status_answer};
 use crate::backend::ApiRef;
 use crate::dial::text;
 use crate::read::{self, Shown};
+use crate::response::{ApiResponse, add_warnings, json_answer, status_answer};
 use crate::state::now_ms;
 use crate::write;
 
@@ -32,7 +32,7 @@ impl Request<'_> {
     }
 
     /// Answers a delete.
-    pub(super) async fn delete_one(&self) -> Result<Answer, Status> {
+    pub(super) async fn delete_one(&self) -> Result<ApiResponse, Status> {
         let deleted = self.delete(&self.object(&self.name), &self.delete_options()?).await?;
         let Deleted { object, stays, warnings } = deleted.ok_or_else(|| self.served().not_found(&self.name))?;
         if stays {
@@ -45,7 +45,7 @@ impl Request<'_> {
     }
 
     /// Answers a delete of all objects that a selector selects, with their list. After an error, those before it are gone.
-    pub(super) async fn delete_selected(&self, shown: &Shown) -> Result<Answer, Status> {
+    pub(super) async fn delete_selected(&self, shown: &Shown) -> Result<ApiResponse, Status> {
         let (options, mut items) = (self.delete_options()?, Vec::new());
         for object in read::selected(self.api, self.asked, shown.clone(), self.scope()).await? {
             let deleted = self.delete(&self.object(text(&object.value["metadata"]["name"])), &options).await?;

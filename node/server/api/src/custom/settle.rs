@@ -20,8 +20,8 @@ use skein_model::request::{WriteError, WriteOp};
 use tokio::time::{Instant, sleep};
 
 use super::{Request, View, catalog};
-use crate::answer::refused_otherwise;
 use crate::backend::ApiRef;
+use crate::response::refused_otherwise;
 use crate::routes::ApiRequest;
 use crate::state::{ApiState, Call};
 use crate::write;

@@ -13,9 +13,9 @@ use skein_model::custom::{MISSING, Missing, STATUS_VERSION};
 use tokio_util::sync::CancellationToken;
 
 use super::catalog;
-use crate::answer::set_version;
 use crate::backend::Rendered;
 use crate::dial::{Client, text};
+use crate::response::set_version;
 use crate::state::ApiState;
 use crate::write::random_bytes;
 

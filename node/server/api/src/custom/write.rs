@@ -23,9 +23,9 @@ use skein_model::request::{WriteError, WriteOp, WriteReply};
 use tokio::time::timeout;
 
 use super::Request;
-use crate::answer::{Answer, refused_otherwise};
 use crate::backend::{ApiRef, Rendered};
 use crate::dial::text;
+use crate::response::{ApiResponse, refused_otherwise};
 use crate::state::now_ms;
 use crate::{access, quotas, write};
 
@@ -64,7 +64,7 @@ impl Request<'_> {
     }
 
     /// Answers a POST.
-    pub(super) async fn create(&self) -> Result<Answer, Status> {
+    pub(super) async fn create(&self) -> Result<ApiResponse, Status> {
         let (options, manager) = (self.asked.write_options()?, write::manager(self.asked));
         let write = self.write_of(&manager, &options, false);
         for draw in 1.. {
@@ -81,7 +81,7 @@ impl Request<'_> {
     }
 
     /// Answers a PUT or a PATCH.
-    pub(super) async fn change(&self, is_patch: bool) -> Result<Answer, Status> {
+    pub(super) async fn change(&self, is_patch: bool) -> Result<ApiResponse, Status> {
         let (options, force) = if is_patch && is_apply(self.asked.content_type()) {
             ApplyOptions::of_query(self.asked.query.iter()).map(|apply| (apply.write, apply.force))?
         } else {
@@ -163,7 +163,7 @@ impl Request<'_> {
         access::permit(self.api, &self.asked.call.caller.user, &action).await
     }
 
-    async fn store_new(&self, write: &Write<'_>, draft: Draft, dry_run: bool) -> Result<Attempt<Answer>, Status> {
+    async fn store_new(&self, write: &Write<'_>, draft: Draft, dry_run: bool) -> Result<Attempt<ApiResponse>, Status> {
         let (api, kind) = (self.api, self.view.kind());
         self.check_release().await?;
         let namespace = match self.scope() {
@@ -204,7 +204,7 @@ impl Request<'_> {
         (current, live): (&Current, &Value),
         draft: Draft,
         dry_run: bool,
-    ) -> Result<Attempt<Answer>, Status> {
+    ) -> Result<Attempt<ApiResponse>, Status> {
         let checked = self.admit(write, Some(live), draft.object, dry_run).await?;
         let (mut new, mut warnings) = (checked.object, [draft.warnings, checked.warnings].concat());
         if current.has_new_conflicts {

@@ -17,8 +17,8 @@ use skein_kube::status::Status;
 use skein_values::json::elements;
 
 use crate::access;
-use crate::answer::{Answer, json_answer};
 use crate::read::{self, Shown};
+use crate::response::{ApiResponse, json_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::state::{ApiState, Call};
 
@@ -77,7 +77,7 @@ async fn named(api: &ApiState, call: &Call, target: &Target) -> Result<Value, St
     found.ok_or_else(|| Status::not_found(&PODS, target.name()))
 }
 
-pub(crate) async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub(crate) async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     if api.backend.get(target.object.clone()).await?.is_some() {
         return read::get(api, asked, target).await;
     }
@@ -88,7 +88,7 @@ pub(crate) async fn list(
     api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
     namespace: Option<Arc<str>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     if let Some((namespace, selector)) = namespace.as_ref().zip(asked.query.get("labelSelector"))
         && let Some(pod) = find(api, asked.call, namespace, Wanted::Selected(selector.to_owned())).await?
     {
@@ -100,7 +100,7 @@ pub(crate) async fn list(
     read::list(api, asked, Shown::BuiltIn(&PODS), namespace).await
 }
 
-pub(crate) async fn log(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub(crate) async fn log(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let (call, query) = (asked.call, &asked.query);
     let Some(pod) = api.backend.get(target.object.clone()).await? else {
         let outline = named(api, call, target).await?;

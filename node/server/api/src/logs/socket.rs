@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::StreamExt as _;
 use skein_kube::status::Status;
 
-use crate::answer::Answer;
 use crate::backend::LogStream;
+use crate::response::ApiResponse;
 use crate::sessions::channels::close;
 use crate::state::{ApiState, Call};
 
@@ -34,7 +34,7 @@ pub(super) async fn agree(call: &Call) -> Result<Option<WebSocketUpgrade>, Statu
 }
 
 /// Answers with the upgrade, and sends the log in a task of its own.
-pub(super) fn serve(api: &ApiState, upgrade: WebSocketUpgrade, log: LogStream) -> Answer {
+pub(super) fn serve(api: &ApiState, upgrade: WebSocketUpgrade, log: LogStream) -> ApiResponse {
     let (stop, tasks) = (api.stop.clone(), api.session_tasks.clone());
     upgrade.on_upgrade(move |socket| {
         tasks.track_future(async move {

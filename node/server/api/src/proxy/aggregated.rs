@@ -31,9 +31,9 @@ use super::relay::{Relay, unreachable};
 use super::verb_of;
 use crate::access;
 use crate::admit::configured::{self, is_built_in};
-use crate::answer::Answer;
 use crate::backend::Stopped;
 use crate::dial::{self, ServicePort, Unanswered, text};
+use crate::response::ApiResponse;
 use crate::state::{ApiState, Call, now_ms};
 use crate::writer::{Address, Writer};
 
@@ -72,7 +72,7 @@ pub async fn groups(api: &ApiState) -> Result<Vec<Extra>, Stopped> {
 }
 
 /// Answers a request below the group and version of an APIService; `None` for all others.
-pub(super) async fn serve(api: &Arc<ApiState>, call: &Call) -> Result<Option<Answer>, Status> {
+pub(super) async fn serve(api: &Arc<ApiState>, call: &Call) -> Result<Option<ApiResponse>, Status> {
     let Some((group, rest)) = call.path().strip_prefix("/apis/").and_then(|rest| rest.split_once('/')) else {
         return Ok(None);
     };
@@ -86,7 +86,7 @@ pub(super) async fn serve(api: &Arc<ApiState>, call: &Call) -> Result<Option<Ans
     Ok(None)
 }
 
-fn forward<'a>(api: &'a Arc<ApiState>, call: &'a Call, spec: &'a Value) -> BoxFuture<'a, Result<Answer, Status>> {
+fn forward<'a>(api: &'a Arc<ApiState>, call: &'a Call, spec: &'a Value) -> BoxFuture<'a, Result<ApiResponse, Status>> {
     Box::pin(async move {
         let parts = call.path().split('/').skip(4).map(decode_part).collect::<Result<Vec<String>, Status>>()?;
         let watches = Query::parse(call.uri.query())?.flag("watch")?;

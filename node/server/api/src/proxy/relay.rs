@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use skein_kube::status::Status;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::answer::{Answer, too_many};
+use crate::response::{ApiResponse, too_many};
 use crate::state::{ApiState, Call};
 
 /// The longest page whose links are rewritten, in bytes. A longer one is refused.
@@ -57,7 +57,7 @@ impl<'a> Relay<'a> {
         connection: Connection,
         request: Request<Bytes>,
         mount: Option<Mount<'_>>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<ApiResponse, Status> {
         let mut response = crate::outbound::exchange(connection, request).await.map_err(unreachable)?;
         let over = until_over(self.api.clone(), self.call, self.permit);
         let upgrade = self.upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
@@ -98,7 +98,7 @@ fn is_page(code: StatusCode, headers: &HeaderMap) -> bool {
     is_html && code != StatusCode::PARTIAL_CONTENT && !headers.contains_key(header::CONTENT_ENCODING)
 }
 
-fn answer(code: StatusCode, headers: HeaderMap, body: Body) -> Answer {
+fn answer(code: StatusCode, headers: HeaderMap, body: Body) -> ApiResponse {
     let mut answer = Response::new(body);
     *answer.status_mut() = code;
     *answer.headers_mut() = headers;

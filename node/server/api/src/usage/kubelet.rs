@@ -14,9 +14,9 @@ use skein_values::json::elements;
 
 use super::peers;
 use crate::access;
-use crate::answer::{Answer, bytes_answer};
 use crate::backend::{ApiRef, NodeUsage, Used};
 use crate::logs::id_of_node;
+use crate::response::{ApiResponse, bytes_answer};
 use crate::state::{ApiState, Call};
 
 /// A page of metrics.
@@ -89,7 +89,7 @@ async fn permit(api: &ApiState, call: &Call, subresource: &str, name: &str) -> R
 
 /// # Errors
 /// 403 without the right to get `nodes/proxy` or, for this node, `nodes/metrics`; 404 for an unknown node, 503 if it does not answer.
-pub(crate) async fn serve(api: &ApiState, call: &Call, node: Option<&str>, page: Page) -> Result<Answer, Status> {
+pub(crate) async fn serve(api: &ApiState, call: &Call, node: Option<&str>, page: Page) -> Result<ApiResponse, Status> {
     let name = match node {
         Some(name) => permit(api, call, "proxy", name).await.map(|()| name.to_owned())?,
         None => permit_here(api, call).await?,

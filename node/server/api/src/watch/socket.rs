@@ -16,7 +16,7 @@ use futures::stream::BoxStream;
 use futures::{SinkExt as _, StreamExt as _};
 use skein_kube::status::Status;
 
-use crate::answer::Answer;
+use crate::response::ApiResponse;
 use crate::sessions::channels::close;
 use crate::state::{ApiState, Call};
 use crate::websocket;
@@ -54,7 +54,7 @@ pub(super) fn serve(
     upgrade: WebSocketUpgrade,
     pieces: BoxStream<'static, Bytes>,
     ends: BoxFuture<'static, ()>,
-) -> Answer {
+) -> ApiResponse {
     let (stop, tasks) = (api.stop.clone(), api.session_tasks.clone());
     let overdue = async move {
         stop.run_until_cancelled(ends).await;

@@ -17,9 +17,9 @@ use super::written::{Following, Written};
 use super::{Change, preview};
 use crate::admit::built_in;
 use crate::admit::steps::{self, WriteKind};
-use crate::answer::{Answer, add_warnings, json_answer};
 use crate::backend::{ApiRef, Authored};
 use crate::read::object_answer;
+use crate::response::{ApiResponse, add_warnings, json_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::state::ApiState;
 use crate::{derived, events, namespaces};
@@ -37,7 +37,7 @@ pub async fn create(
     asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     if resource.namespaced && namespace.is_none() {
         return Err(Status::bad_request("an object of this kind is created in a namespace (/namespaces/NAME/...)"));
     }
@@ -74,7 +74,7 @@ pub async fn create_prepared(
     owner: Option<ObjectKey>,
     mut prepared: Prepared,
     change: Change,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     let kind = resource.kind();
     let name = match &owner {
         Some(owner) => owner.name_of_child(&kind, &prepared.name),
@@ -174,7 +174,7 @@ async fn dry_create(
     name: NameKey,
     prepared: Prepared,
     change: Change,
-) -> Result<Answer, Status> {
+) -> Result<ApiResponse, Status> {
     check_is_new(api, target).await?;
     let mut edits = edits(api, target, None, target.resource.kind(), json!({}), prepared.object.clone()).await?;
     edits.extend(change.notes);

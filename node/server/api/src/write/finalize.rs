@@ -14,8 +14,8 @@ use skein_model::objects::terminating::NAMESPACE_CONTENT;
 use skein_values::json::elements;
 
 use super::{Change, lock, update};
-use crate::answer::Answer;
 use crate::read;
+use crate::response::ApiResponse;
 use crate::routes::{ApiRequest, Target};
 use crate::state::ApiState;
 
@@ -26,7 +26,11 @@ const FORCED: &str =
 ///
 /// # Errors
 /// As a replace of the namespace.
-pub(crate) async fn finalize(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub(crate) async fn finalize(
+    api: &Arc<ApiState>,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+) -> Result<ApiResponse, Status> {
     let (current, _) = read::managed(api, target).await?;
     let (bytes, options) = (&asked.call.body, asked.write_options()?);
     let prepared = prepare_update(target.resource, &current.value, bytes, asked.content_type(), &options)?;

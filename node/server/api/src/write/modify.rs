@@ -12,8 +12,8 @@ use skein_kube::status::Status;
 use super::update::{needs_managed_fields, update};
 use super::version::{lock, until_shown_again, wait_to_see};
 use super::{Change, RACES_LIMIT};
-use crate::answer::{Answer, Versioned, set_version};
 use crate::backend::{Authored, Rendered};
+use crate::response::{ApiResponse, Versioned, set_version};
 use crate::routes::{ApiRequest, Target};
 use crate::state::ApiState;
 use crate::{apply, read};
@@ -22,7 +22,7 @@ use crate::{apply, read};
 ///
 /// # Errors
 /// When the object is not valid, does not exist, or is not the one that the client saw.
-pub async fn replace(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn replace(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     let (body, options) = (&asked.call.body, asked.write_options()?);
     let prepare =
         |current: &Rendered| prepare_update(target.resource, &current.value, body, asked.content_type(), &options);
@@ -47,7 +47,7 @@ pub async fn replace(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Targe
 ///
 /// # Errors
 /// When it cannot be applied, the result is not valid, the object does not exist or is not the one that the client saw.
-pub async fn patch(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn patch(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {
     if is_apply(asked.content_type()) {
         return apply::apply(api, asked, target).await;
     }

@@ -10,7 +10,7 @@ use skein_crdt_state::{Edit, Kind, Layout, Leaf, LeafPath, ObjectKey, Operation}
 use skein_kube::status::Status;
 use skein_model::request::{Durability, WriteError, WriteOp, WriteReply, WriteRequest};
 
-use crate::answer::refused;
+use crate::response::refused;
 use crate::routes::{ApiRequest, Target};
 use crate::state::{ApiState, Call};
 use crate::writer::Attribution;

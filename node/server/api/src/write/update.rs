@@ -16,10 +16,10 @@ use super::written::Following;
 use super::{Change, pod, preview, taints};
 use crate::admit::steps::{self, WriteKind};
 use crate::admit::{self, built_in};
-use crate::answer::{Answer, add_warnings};
 use crate::backend::Rendered;
 use crate::derived;
 use crate::read::{self, object_answer};
+use crate::response::{ApiResponse, add_warnings};
 use crate::routes::{ApiRequest, Target};
 use crate::state::ApiState;
 
@@ -35,7 +35,7 @@ pub struct After {
 impl After {
     /// The response to the client.
     #[must_use]
-    pub fn into_answer(self, api: &ApiState, target: &Target) -> Answer {
+    pub fn into_answer(self, api: &ApiState, target: &Target) -> ApiResponse {
         let mut answer = object_answer(api, target.resource, StatusCode::OK, &self.object);
         add_warnings(answer.headers_mut(), &self.warnings);
         answer

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_gossip::{Instant, NodeId};
 
-use super::Answer;
+use super::ReservationReply;
 
 /// At which of its coordinators a name must be reserved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -32,7 +32,7 @@ pub(super) struct Tally {
 struct Coordinator {
     node: NodeId,
     /// Its last answer, and when that came.
-    answer: Option<(Answer, Instant)>,
+    reply: Option<(ReservationReply, Instant)>,
     /// When it was first asked since then.
     unanswered_since: Option<Instant>,
     /// Whether it was asked since the last retry.
@@ -40,8 +40,8 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    fn has_said(&self, answer: Answer) -> bool {
-        self.answer.is_some_and(|(said, _)| said == answer)
+    fn has_said(&self, reply: ReservationReply) -> bool {
+        self.reply.is_some_and(|(said, _)| said == reply)
     }
 
     fn is_silent(&self, now: Instant, timeout: Duration) -> bool {
@@ -56,7 +56,7 @@ impl Tally {
         let unanswered_since = replaced.filter_map(|known| known.unanswered_since).min();
         let carry_over = |node: &NodeId| match self.coordinators.iter().find(|known| known.node == *node) {
             Some(known) => Coordinator { is_asked: false, ..*known },
-            None => Coordinator { node: *node, answer: None, unanswered_since, is_asked: false },
+            None => Coordinator { node: *node, reply: None, unanswered_since, is_asked: false },
         };
         *self = Tally { rule, coordinators: nodes.iter().map(carry_over).collect(), spare };
     }
@@ -66,25 +66,25 @@ impl Tally {
     }
 
     /// Records an answer, unless it has taken so long that the reservation may have expired, as when this node was suspended.
-    pub(super) fn answered(&mut self, now: Instant, timeout: Duration, from: NodeId, answer: Answer) {
+    pub(super) fn answered(&mut self, now: Instant, timeout: Duration, from: NodeId, reply: ReservationReply) {
         if let Some(it) = self.coordinators.iter_mut().find(|it| it.node == from && !it.is_silent(now, timeout)) {
-            (it.answer, it.unanswered_since) = (Some((answer, now)), None);
-            self.spare = self.spare.filter(|_| answer == Answer::Reserved);
+            (it.reply, it.unanswered_since) = (Some((reply, now)), None);
+            self.spare = self.spare.filter(|_| reply == ReservationReply::Reserved);
         }
     }
 
     /// Forgets the answers from before this time.
     pub(super) fn forget(&mut self, before: Instant) {
-        self.coordinators.iter_mut().for_each(|it| _ = it.answer.take_if(|(_, at)| *at < before));
+        self.coordinators.iter_mut().for_each(|it| _ = it.reply.take_if(|(_, at)| *at < before));
     }
 
     /// Forgets all answers, so that each coordinator is asked again.
     pub(super) fn restart(&mut self) {
-        self.coordinators.iter_mut().for_each(|it| (it.answer, it.is_asked) = (None, false));
+        self.coordinators.iter_mut().for_each(|it| (it.reply, it.is_asked) = (None, false));
     }
 
     pub(super) fn is_reserved(&self) -> bool {
-        self.suffice(|it| it.has_said(Answer::Reserved))
+        self.suffice(|it| it.has_said(ReservationReply::Reserved))
     }
 
     /// Whether too few coordinators answer.
@@ -93,7 +93,7 @@ impl Tally {
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.coordinators.iter().any(|it| it.has_said(Answer::Taken))
+        self.coordinators.iter().any(|it| it.has_said(ReservationReply::Taken))
     }
 
     fn suffice(&self, counts: impl Fn(&Coordinator) -> bool) -> bool {
@@ -108,27 +108,27 @@ impl Tally {
 
     /// The position of the earliest coordinator that has answered, if it has refused.
     fn refusal(&self) -> Option<usize> {
-        let earliest = self.coordinators.iter().position(|it| it.answer.is_some())?;
-        self.coordinators[earliest].has_said(Answer::Taken).then_some(earliest)
+        let earliest = self.coordinators.iter().position(|it| it.reply.is_some())?;
+        self.coordinators[earliest].has_said(ReservationReply::Taken).then_some(earliest)
     }
 
     /// Ends the attempt if it must yield, and returns whether it has. The caller goes on under a new token.
     pub(super) fn yields(&mut self) -> bool {
         let Some(refusal) = self.refusal().filter(|_| self.rule == Rule::AnyTwo) else { return false };
-        let may_hold = |it: &Coordinator| it.has_said(Answer::Reserved) || it.unanswered_since.is_some();
+        let may_hold = |it: &Coordinator| it.has_said(ReservationReply::Reserved) || it.unanswered_since.is_some();
         if !self.coordinators[refusal + 1..].iter().any(may_hold) {
             return false;
         }
         for (position, it) in self.coordinators.iter_mut().enumerate().filter(|(position, _)| *position != refusal) {
             let unanswered_since = it.unanswered_since.filter(|_| position < refusal);
-            *it = Coordinator { node: it.node, answer: None, unanswered_since, is_asked: false };
+            *it = Coordinator { node: it.node, reply: None, unanswered_since, is_asked: false };
         }
         true
     }
 
     /// The next coordinator to ask in this round. This node comes first, since its answer may spare a frame.
     pub(super) fn next_to_ask(&mut self, now: Instant, me: NodeId) -> Option<NodeId> {
-        let has_first = self.coordinators.first().is_some_and(|it| it.has_said(Answer::Reserved));
+        let has_first = self.coordinators.first().is_some_and(|it| it.has_said(ReservationReply::Reserved));
         let last = match self.rule {
             Rule::AnyTwo => self.refusal(),
             Rule::FirstAndAnother if has_first => None,
@@ -159,19 +159,19 @@ mod tests {
         std::iter::from_fn(|| tally.next_to_ask(Instant::ZERO, NodeId([9; 32]))).map(|node| node.0[0]).collect()
     }
 
-    fn answer(tally: &mut Tally, from: usize, answer: Answer) {
-        tally.answered(Instant::ZERO, TIMEOUT, NODES[from], answer);
+    fn answer(tally: &mut Tally, from: usize, reply: ReservationReply) {
+        tally.answered(Instant::ZERO, TIMEOUT, NODES[from], reply);
     }
 
     #[test]
     fn the_third_is_asked_in_the_next_round_and_stands_in_for_the_first() {
         let mut tally = tally(Rule::AnyTwo, Some(2));
         assert_eq!(ask(&mut tally), [0, 1]);
-        answer(&mut tally, 1, Answer::Reserved);
+        answer(&mut tally, 1, ReservationReply::Reserved);
         assert!(ask(&mut tally).is_empty() && !tally.is_reserved());
         tally.begin_round(Rule::AnyTwo, &NODES, None);
         assert_eq!(ask(&mut tally), [0, 1, 2]);
-        answer(&mut tally, 2, Answer::Reserved);
+        answer(&mut tally, 2, ReservationReply::Reserved);
         assert!(tally.is_reserved());
     }
 
@@ -180,14 +180,14 @@ mod tests {
         let (mut earlier, mut later) = (tally(Rule::AnyTwo, Some(2)), tally(Rule::AnyTwo, Some(2)));
         for (tally, holds) in [(&mut earlier, 0), (&mut later, 1)] {
             ask(tally);
-            answer(tally, holds, Answer::Reserved);
-            answer(tally, 1 - holds, Answer::Taken);
+            answer(tally, holds, ReservationReply::Reserved);
+            answer(tally, 1 - holds, ReservationReply::Taken);
         }
         assert_eq!((earlier.yields(), ask(&mut earlier)), (false, vec![2]));
         assert_eq!((later.yields(), ask(&mut later)), (true, vec![]));
         later.begin_round(Rule::AnyTwo, &NODES, None);
         assert_eq!((later.yields(), ask(&mut later)), (false, vec![0]));
-        answer(&mut later, 0, Answer::Reserved);
+        answer(&mut later, 0, ReservationReply::Reserved);
         assert!(!later.is_reserved(), "what it has released counts no more");
     }
 
@@ -196,9 +196,9 @@ mod tests {
         let mut tally = tally(Rule::FirstAndAnother, None);
         assert_eq!(ask(&mut tally), [0]);
         assert!(tally.is_hopeless(Instant::ZERO + TIMEOUT, TIMEOUT));
-        answer(&mut tally, 0, Answer::Reserved);
+        answer(&mut tally, 0, ReservationReply::Reserved);
         assert_eq!((tally.is_reserved(), ask(&mut tally)), (false, vec![1, 2]));
-        answer(&mut tally, 2, Answer::Reserved);
+        answer(&mut tally, 2, ReservationReply::Reserved);
         assert!(tally.is_reserved());
     }
 
@@ -206,7 +206,9 @@ mod tests {
     fn an_answer_after_the_timeout_does_not_count() {
         let mut tally = tally(Rule::AnyTwo, None);
         ask(&mut tally);
-        NODES.iter().for_each(|node| tally.answered(Instant::ZERO + TIMEOUT, TIMEOUT, *node, Answer::Reserved));
+        NODES
+            .iter()
+            .for_each(|node| tally.answered(Instant::ZERO + TIMEOUT, TIMEOUT, *node, ReservationReply::Reserved));
         assert!(!tally.is_reserved() && tally.is_hopeless(Instant::ZERO + TIMEOUT, TIMEOUT));
     }
 }

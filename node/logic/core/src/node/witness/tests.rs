@@ -19,8 +19,8 @@ fn next(witness: &mut Witness, from_s: u64, facts: Facts) -> (Request, Instant) 
     }
 }
 
-fn reply(witness: &mut Witness, (request, sent): (Request, Instant), took_s: u64, answer: Option<Answer>) {
-    let outcome = answer.ok_or_else(|| "refused".to_owned());
+fn reply(witness: &mut Witness, (request, sent): (Request, Instant), took_s: u64, reply: Option<WitnessReply>) {
+    let outcome = reply.ok_or_else(|| "refused".to_owned());
     witness.replied(sent + Duration::from_secs(took_s), ME, Reply { request, outcome });
 }
 
@@ -40,7 +40,7 @@ fn a_slow_answer_is_remembered() {
     let mut witness = Witness::new(Instant::ZERO);
     for (at_s, took_s) in [(0, 8), (30, 0)] {
         let sent = next(&mut witness, at_s, IN_PAIR);
-        reply(&mut witness, sent, took_s, Some(Answer::Unclaimed));
+        reply(&mut witness, sent, took_s, Some(WitnessReply::Unclaimed));
         assert_eq!(*witness.health(), Health::Slow { seconds: 9 });
     }
 }
@@ -61,7 +61,7 @@ fn an_old_pair_is_renewed() {
     let mut witness = Witness::new(Instant::ZERO);
     for (at_s, spent) in [(0, None), (RENEW_AFTER.as_secs(), Some(7))] {
         let sent = next(&mut witness, at_s, IN_PAIR);
-        reply(&mut witness, sent, 0, Some(Answer::Unclaimed));
+        reply(&mut witness, sent, 0, Some(WitnessReply::Unclaimed));
         assert_eq!(witness.spent(), spent);
     }
 }
@@ -76,10 +76,10 @@ fn a_cut_cable_does_not_make_the_witness_slow() {
         if is_healed {
             assert_eq!(witness.step(Instant::from_millis(7000), IN_PAIR, &mut from_seed(1)), None);
         }
-        reply(&mut witness, sent, 8, Some(Answer::Unclaimed));
+        reply(&mut witness, sent, 8, Some(WitnessReply::Unclaimed));
         assert_eq!(*witness.health(), Health::Answers);
         let sent = next(&mut witness, 10, IN_PAIR);
-        reply(&mut witness, sent, 8, Some(Answer::Unclaimed));
+        reply(&mut witness, sent, 8, Some(WitnessReply::Unclaimed));
         assert_eq!(*witness.health(), Health::Slow { seconds: 9 });
     }
 }
@@ -89,6 +89,6 @@ fn a_claim_that_wins_late_is_slow() {
     let mut witness = Witness::new(Instant::ZERO);
     next(&mut witness, 99, IN_PAIR);
     let sent = next(&mut witness, 100, Facts { backing: Backing::None, ..IN_PAIR });
-    reply(&mut witness, sent, 8, Some(Answer::ClaimedBy(ME)));
+    reply(&mut witness, sent, 8, Some(WitnessReply::ClaimedBy(ME)));
     assert_eq!(*witness.health(), Health::Slow { seconds: 9 });
 }

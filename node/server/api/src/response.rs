@@ -14,7 +14,7 @@ use skein_model::request::WriteError;
 use super::backend::Stopped;
 
 /// The response type of every route.
-pub type Answer = Response<Body>;
+pub type ApiResponse = Response<Body>;
 
 /// The most warnings in one answer, and the longest of them in bytes: clients print each.
 const MAX_WARNINGS: usize = 16;
@@ -22,17 +22,17 @@ const MAX_WARNING_BYTES: usize = 512;
 
 /// A failure as an answer.
 #[must_use]
-pub fn failure(status: &Status) -> Answer {
+pub fn failure(status: &Status) -> ApiResponse {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut answer = status_answer(code, &status.to_value());
+    let mut response = status_answer(code, &status.to_value());
     let retry = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
     if retry > 0 {
-        answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(retry));
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(retry));
     }
     if code == StatusCode::UNAUTHORIZED {
-        answer.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"skein\""));
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"skein\""));
     }
-    answer
+    response
 }
 
 /// 429: too much at once; try again after this many seconds.
@@ -78,7 +78,7 @@ pub(crate) fn refused_otherwise(error: &WriteError) -> Status {
 
 /// A JSON response, with a trailing newline as in Kubernetes.
 #[must_use]
-pub fn json_answer(code: StatusCode, value: &impl Serialize) -> Answer {
+pub fn json_answer(code: StatusCode, value: &impl Serialize) -> ApiResponse {
     // Serialising into memory fails only for maps whose keys are not strings, which no answer has.
     let mut bytes = serde_json::to_vec(value).unwrap_or_default();
     bytes.push(b'\n');
@@ -87,13 +87,13 @@ pub fn json_answer(code: StatusCode, value: &impl Serialize) -> Answer {
 
 /// A Status as an answer.
 #[must_use]
-pub fn status_answer(code: StatusCode, status: &Value) -> Answer {
+pub fn status_answer(code: StatusCode, status: &Value) -> ApiResponse {
     bytes_answer(code, "application/json", status::to_text(status) + "\n")
 }
 
 /// An answer with a body of some type.
 #[must_use]
-pub fn bytes_answer(code: StatusCode, content_type: &str, bytes: impl Into<Bytes>) -> Answer {
+pub fn bytes_answer(code: StatusCode, content_type: &str, bytes: impl Into<Bytes>) -> ApiResponse {
     let mut answer = Response::new(Body::from(bytes.into()));
     *answer.status_mut() = code;
     set_content_type(&mut answer, content_type);
@@ -102,16 +102,16 @@ pub fn bytes_answer(code: StatusCode, content_type: &str, bytes: impl Into<Bytes
 
 /// A plain text.
 #[must_use]
-pub fn text_answer(code: StatusCode, text: impl Into<Bytes>) -> Answer {
+pub fn text_answer(code: StatusCode, text: impl Into<Bytes>) -> ApiResponse {
     bytes_answer(code, "text/plain; charset=utf-8", text)
 }
 
 /// Sets the content type of an answer; one that no header can hold is left out.
-pub fn set_content_type(answer: &mut Answer, content_type: &str) {
+pub fn set_content_type(response: &mut ApiResponse, content_type: &str) {
     if let Ok(value) = HeaderValue::from_str(content_type) {
-        answer.headers_mut().insert(header::CONTENT_TYPE, value);
+        response.headers_mut().insert(header::CONTENT_TYPE, value);
     }
-    answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
 }
 
 /// Adds `Warning` headers, which kubectl prints.
@@ -249,8 +249,8 @@ mod tests {
 
     #[test]
     fn a_retryable_error_has_a_retry_delay() {
-        let answer = failure(&refused(&skein_kube::resource::PODS, "x", &WriteError::Busy));
-        assert_eq!(answer.status().as_u16(), 429);
-        assert_eq!(answer.headers()[header::RETRY_AFTER], "1");
+        let response = failure(&refused(&skein_kube::resource::PODS, "x", &WriteError::Busy));
+        assert_eq!(response.status().as_u16(), 429);
+        assert_eq!(response.headers()[header::RETRY_AFTER], "1");
     }
 }
