@@ -37,7 +37,7 @@ pub(super) struct Campaign {
     pub(super) term: u64,
     /// When the votes were asked for.
     since: Instant,
-    why: Why,
+    reason: CampaignReason,
     /// The record that holds the own vote.
     own_vote: u64,
     granted: BTreeSet<NodeId>,
@@ -48,9 +48,9 @@ pub(super) struct Campaign {
     tenure_ends: Option<Instant>,
 }
 
-/// What a campaign is for.
+/// The reason for a campaign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Why {
+pub(super) enum CampaignReason {
     /// There is no leader.
     Vacancy,
     /// The leader asked this node to take over.
@@ -59,7 +59,7 @@ pub(super) enum Why {
     Renewal,
 }
 
-impl Why {
+impl CampaignReason {
     fn reason(self) -> &'static str {
         match self {
             Self::Vacancy => "no leader was reachable",
@@ -72,7 +72,7 @@ impl Why {
 impl Campaign {
     /// Whether a live leader of an earlier term is no reason to stop.
     pub(super) fn insists(&self) -> bool {
-        self.why != Why::Vacancy
+        self.reason != CampaignReason::Vacancy
     }
 }
 
@@ -92,7 +92,7 @@ impl Election {
     }
 
     /// Asks for the votes.
-    pub(super) fn campaign(&mut self, now: Instant, why: Why, tenure_ends: Option<Instant>) {
+    pub(super) fn campaign(&mut self, now: Instant, reason: CampaignReason, tenure_ends: Option<Instant>) {
         let term = self.next_term();
         (self.record.term, self.record.voted_for) = (term, Some(self.me));
         self.persist();
@@ -105,14 +105,14 @@ impl Election {
         self.role = Role::Candidate(Campaign {
             term,
             since: now,
-            why,
+            reason,
             own_vote: self.seq,
             granted,
             vote_counts,
             refused,
             tenure_ends,
         });
-        self.ask_all(&Frame::Vote { term, set: self.record.voters.at, handover: why == Why::Handover });
+        self.ask_all(&Frame::Vote { term, set: self.record.voters.at, handover: reason == CampaignReason::Handover });
         self.count_votes(now);
     }
 
@@ -243,8 +243,8 @@ impl Election {
     }
 
     fn campaign_again(&mut self, now: Instant) {
-        if let Role::Candidate(Campaign { why, tenure_ends, .. }) = self.role {
-            self.campaign(now, why, tenure_ends);
+        if let Role::Candidate(Campaign { reason, tenure_ends, .. }) = self.role {
+            self.campaign(now, reason, tenure_ends);
         }
     }
 
@@ -256,14 +256,14 @@ impl Election {
         match &mut self.role {
             Role::PreVoting(pre_vote) if wins(&pre_vote.granted) => {
                 self.followed = None;
-                self.campaign(now, Why::Vacancy, None);
+                self.campaign(now, CampaignReason::Vacancy, None);
             }
             Role::Candidate(campaign) => {
                 if self.persisted >= campaign.own_vote {
                     campaign.granted.insert(self.me);
                 }
                 if campaign.granted.contains(&self.me) && wins(&campaign.granted) {
-                    let (term, reason) = (campaign.term, campaign.why.reason());
+                    let (term, reason) = (campaign.term, campaign.reason.reason());
                     tracing::debug!(term, votes = ?campaign.granted, needed, reason, "elected leader");
                     let leader_state =
                         LeaderState::new(campaign.term, campaign.since, std::mem::take(&mut campaign.vote_counts));
@@ -295,7 +295,7 @@ impl Election {
     pub(super) fn on_handover(&mut self, now: Instant, term: u64) {
         let current = self.followed.is_some_and(|f| f.announcement.term == term);
         if current && self.may_campaign() && matches!(self.role, Role::Follower) {
-            self.campaign(now, Why::Handover, None);
+            self.campaign(now, CampaignReason::Handover, None);
         }
     }
 }

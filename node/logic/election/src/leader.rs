@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skein_gossip::{Instant, NodeId};
 
-use super::candidate::Why;
+use super::candidate::CampaignReason;
 use super::rank::in_order;
 use super::voters::{MAX_VOTERS, SetVersion};
 use super::wire::{Announcement, Frame, Stand, State};
@@ -214,7 +214,7 @@ impl Election {
         }
         let ends = leader_state.tenure_ends;
         self.renewed = Some(now);
-        self.campaign(now, Why::Renewal, Some(ends));
+        self.campaign(now, CampaignReason::Renewal, Some(ends));
     }
 
     pub(super) fn is_quorate(&self, leader_state: &LeaderState, now: Instant) -> bool {

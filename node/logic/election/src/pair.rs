@@ -17,7 +17,7 @@
 use serde::{Deserialize, Serialize};
 use skein_gossip::{Instant, NodeId};
 
-use super::candidate::Why;
+use super::candidate::CampaignReason;
 use super::voters::{MAX_WEIGHT, SetVersion, VoterSet, Wish};
 use super::{Election, Role};
 
@@ -117,7 +117,7 @@ impl Election {
         self.silent = self.members.difference(&self.observers).copied().find(|member| *member != self.me);
         let at = SetVersion { term: self.next_term(), version: 0 };
         self.record.voters = VoterSet { at, weights: [(self.me, 1)].into(), pair: None };
-        self.campaign(now, Why::Renewal, None);
+        self.campaign(now, CampaignReason::Renewal, None);
     }
 }
 
