@@ -20,7 +20,7 @@ use skein_handle::account_tokens::AccountTokens;
 use skein_handle::addresses::{AddressBook, LocalAddresses};
 use skein_handle::clock::Clock;
 use skein_handle::core_handle::CoreHandle;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_inspect::Inspector;
 use skein_members::keys::{Access, KeyManager};
 use skein_members::{Members, Rotations};
@@ -85,7 +85,7 @@ struct Running {
     /// `None`: this machine keeps no copies of replicated volumes.
     volumes: Option<skein_volumes::Host>,
     copy_orders: watch::Sender<copies::Orders>,
-    network_plan: watch::Receiver<Wanted>,
+    network_plan: watch::Receiver<DesiredNetwork>,
     proxy_report: watch::Sender<Arc<skein_ingress::Report>>,
     key_manager: Arc<KeyManager>,
     tokens: Arc<AccountTokens>,
@@ -143,12 +143,12 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let tokens = Arc::new(AccountTokens::new(key_manager.identity()));
     let (runtime, runtime_task) = start_runtime(config, runtime_kind, &entry, &keys, &tokens, links, &handle).await?;
     let found_no_engine = note_runtime(config, &entry.file, runtime.kind())?;
-    let (wants_network, wanted) = watch::channel(Wanted::default());
+    let (wants_network, wanted) = watch::channel(DesiredNetwork::default());
     let (proxy_report, stopping) = (watch::Sender::default(), watch::Sender::default());
     let parts = network::Parts {
         core: handle.clone(),
         runtime: runtime.clone(),
-        wanted: wanted.clone(),
+        desired: wanted.clone(),
         links: links_asked,
         proxy: proxy_report.subscribe(),
         stopping: stopping.subscribe(),

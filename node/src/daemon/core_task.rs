@@ -12,7 +12,7 @@ use skein_gossip::NodeId;
 use skein_handle::addresses::AddressBook;
 use skein_handle::clock::Clock;
 use skein_handle::core_handle::{CoreHandle, ToCore, Waiter};
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_members::introduction;
 use skein_members::keys::Access;
 use skein_net::NetHandle;
@@ -48,7 +48,7 @@ pub(crate) struct CoreIo {
     /// Publishes the key rotations that the core knows of.
     pub(crate) rotations: watch::Sender<Option<Vec<KeyRotation>>>,
     /// Publishes the desired state of the pod network.
-    pub(crate) network: watch::Sender<Wanted>,
+    pub(crate) network: watch::Sender<DesiredNetwork>,
     /// Publishes the orders for this node's copies of replicated volumes.
     pub(crate) copies: watch::Sender<copies::Orders>,
     pub(crate) witness: Arc<skein_witness::Driver>,

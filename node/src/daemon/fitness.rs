@@ -11,7 +11,7 @@ use std::time::Duration;
 use skein_api::backend::Stopped;
 use skein_core::node::Input;
 use skein_handle::Handle;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_model::fitness::{Failure, Fault, Findings, Part};
 use skein_network::names::answers_host;
 use skein_runtime::RuntimeHandle;
@@ -111,7 +111,7 @@ impl Board {
 }
 
 /// Runs until the core stops.
-pub(super) async fn run(handle: Arc<Handle>, data_dir: PathBuf, network: watch::Receiver<Wanted>) {
+pub(super) async fn run(handle: Arc<Handle>, data_dir: PathBuf, network: watch::Receiver<DesiredNetwork>) {
     let board = Board::default();
     tokio::select! {
         _ = tell_core(&handle, &board) => {}
@@ -191,7 +191,7 @@ async fn watch_engine(runtime: &RuntimeHandle, board: &Board) {
 }
 
 /// The core knows whether the tunnel reaches other nodes.
-async fn watch_network(network: &watch::Receiver<Wanted>, board: &Board) {
+async fn watch_network(network: &watch::Receiver<DesiredNetwork>, board: &Board) {
     loop {
         sleep(ROUND).await;
         let begun = Instant::now();

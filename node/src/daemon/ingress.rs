@@ -9,7 +9,7 @@ use skein_api::state::now_ms;
 use skein_api::writer::{Address, Writer};
 use skein_core::node::Node;
 use skein_handle::Handle;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_ingress::{Controller, Desired, Ports, Problem, Report, acme, home};
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, LEASES, Resource, SECRETS};
 use skein_model::rendered::{ApiRef, ProjectedChange};
@@ -43,7 +43,7 @@ pub(super) struct Proxy {
 
 impl Proxy {
     /// Serves Ingresses while the core runs. `network` changes whenever endpoints do.
-    pub(super) async fn run(self, network: watch::Receiver<Wanted>) {
+    pub(super) async fn run(self, network: watch::Receiver<DesiredNetwork>) {
         let desired = watch::Sender::default();
         tokio::select! {
             _ = self.follow(network, &desired) => {}
@@ -52,7 +52,11 @@ impl Proxy {
         }
     }
 
-    async fn follow(&self, mut network: watch::Receiver<Wanted>, latest: &watch::Sender<Arc<Desired>>) -> Option<()> {
+    async fn follow(
+        &self,
+        mut network: watch::Receiver<DesiredNetwork>,
+        latest: &watch::Sender<Arc<Desired>>,
+    ) -> Option<()> {
         let name = self.handle.query(|node, _| node.name().to_owned()).await.ok()?;
         let connections = usize::try_from((open_files::limit() / 4).min(MAX_CONNECTIONS)).ok()?;
         let mut controller = Controller::new(name, Ports::STANDARD, connections);

@@ -30,7 +30,7 @@ use skein_core::node::Input;
 use skein_crdt_state::ClusterId;
 use skein_gossip::Keypair;
 use skein_handle::core_handle::CoreHandle;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_netplan::action::Action;
 use skein_netplan::arp::ClusterMark;
 use skein_netplan::names::Zone;
@@ -83,10 +83,10 @@ pub fn run_process(directory: &Path) -> String {
 }
 
 /// Forwards a network action from the core.
-pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime: &RuntimeHandle) {
+pub(super) fn carry_out(action: Action, desired: &watch::Sender<DesiredNetwork>, runtime: &RuntimeHandle) {
     match action {
-        Action::Plan(plan) => wanted.send_modify(|wanted| wanted.plan = Some(plan)),
-        Action::Names(names) => wanted.send_modify(|wanted| wanted.names = Some(names)),
+        Action::Plan(plan) => desired.send_modify(|desired| desired.plan = Some(plan)),
+        Action::Names(names) => desired.send_modify(|desired| desired.names = Some(names)),
         Action::Pod(network) => runtime.hold_network(network),
     }
 }
@@ -95,7 +95,7 @@ pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime:
 pub(super) struct Parts {
     pub(super) core: CoreHandle,
     pub(super) runtime: RuntimeHandle,
-    pub(super) wanted: watch::Receiver<Wanted>,
+    pub(super) desired: watch::Receiver<DesiredNetwork>,
     pub(super) links: mpsc::Receiver<LinkRequest>,
     pub(super) proxy: watch::Receiver<Arc<skein_ingress::Report>>,
     /// What a signal has announced to stop. `None` also when the node leaves its cluster.
@@ -221,10 +221,10 @@ impl Network {
         let reach = reach::watch(self.parts.core.clone());
         let ports = ports::watch(self.parts.core.clone());
         let duplicates = outside::watch_own_address(self.parts.core.clone(), self.mark);
-        let is_cut_off = self.parts.wanted.borrow().is_cut_off.clone();
-        let Parts { core, wanted, proxy, stopping, .. } = &self.parts;
+        let is_cut_off = self.parts.desired.borrow().is_cut_off.clone();
+        let Parts { core, desired, proxy, stopping, .. } = &self.parts;
         let (mut addresses, stopping) = (Addresses::new(self.mark), stopping.clone());
-        let outside = outside::watch(core.clone(), &mut addresses, stopping.clone(), wanted.clone(), proxy.clone());
+        let outside = outside::watch(core.clone(), &mut addresses, stopping.clone(), desired.clone(), proxy.clone());
         tokio::select! {
             () = self.keep() => {}
             () = outside => {}
@@ -263,7 +263,7 @@ impl Network {
                     self.waiting.push(request);
                     false
                 }
-                Ok(()) = self.parts.wanted.changed() => false,
+                Ok(()) = self.parts.desired.changed() => false,
             };
             while let Ok(request) = self.parts.links.try_recv() {
                 self.waiting.push(request);
@@ -316,7 +316,7 @@ impl Network {
 
     /// Whether no pod is in it, other than those that wait for their link.
     fn is_empty(&self) -> bool {
-        let plan = self.parts.wanted.borrow().plan.clone();
+        let plan = self.parts.desired.borrow().plan.clone();
         let uids = plan.iter().flat_map(|plan| &plan.pods).map(|pod| pod.netns.to_string_lossy());
         let mut others = uids.filter(|uid| self.waiting.iter().all(|request| *request.uid != **uid));
         others.all(|uid| self.parts.runtime.network_namespace(&uid).is_none())
@@ -332,8 +332,8 @@ impl Network {
 
     /// Applies the latest plan and answers pending link requests. `is_check`: also check for drift.
     async fn make(&mut self, is_check: bool) -> ControlFlow<()> {
-        let wanted = self.parts.wanted.borrow_and_update().clone();
-        let Some(plan) = wanted.plan else { return ControlFlow::Continue(()) };
+        let desired = self.parts.desired.borrow_and_update().clone();
+        let Some(plan) = desired.plan else { return ControlFlow::Continue(()) };
         let whole = complete(&plan, &machine::links(), |uid| self.parts.runtime.network_namespace(uid));
         let linked = links::apply(&whole).await.map_err(|error| error.to_string());
         let linked = linked.map(|failed| -> Vec<(Name, String)> {
@@ -341,7 +341,7 @@ impl Network {
         });
         let filtered = self.filter(&whole, &plan).await;
         let served = match &filtered {
-            Ok(()) => self.serve(&whole, wanted.names, is_check).await,
+            Ok(()) => self.serve(&whole, desired.names, is_check).await,
             Err(why) => Err(why.clone()),
         };
         let outcome = linked.clone().map(drop).and(served);
@@ -424,7 +424,7 @@ impl Network {
 
     /// Logs a problem once, and leaves it for the node's fitness.
     fn complain(&self, why: &str) {
-        if self.parts.wanted.borrow().complaint.send_replace(why.to_owned()) != why && !why.is_empty() {
+        if self.parts.desired.borrow().complaint.send_replace(why.to_owned()) != why && !why.is_empty() {
             warn!("the pod network is not as it should be; it is tried again: {why}");
         }
     }
@@ -469,7 +469,7 @@ fn secret(keys: &Keypair, cluster: &ClusterId) -> SecretKey {
 async fn look(parts: &Parts) -> Result<Machine, String> {
     let published =
         timeout(ENGINE_LIMIT, parts.runtime.published_ports()).await.map_err(|error| error.to_string())??;
-    let plan = parts.wanted.borrow().plan();
+    let plan = parts.desired.borrow().plan();
     let peers = plan.iter().flat_map(|plan| &plan.peers).filter_map(|peer| peer.endpoints.first());
     let peers: Vec<IpAddr> = peers.map(|endpoint| endpoint.address).collect();
     let mut machine = spawn_blocking(move || Machine::look(&peers)).await.map_err(|error| error.to_string())?;

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use skein_api::backend::PeerStream;
 use skein_api::sessions::node_side::SessionSource;
-use skein_api::sessions::request::{SessionRequest, Wanted};
+use skein_api::sessions::request::{SessionKind, SessionRequest};
 use skein_runtime::{Attached, Input, Output, SessionError, StdStreams};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::Command;
@@ -71,10 +71,12 @@ impl SessionSource for Host {
     fn begin(&self, request: SessionRequest) -> BoxFuture<'_, Result<Attached, SessionError>> {
         Box::pin(async move {
             match request.wanted {
-                Wanted::Exec { wires, .. } if wires.tty => Ok(terminal()),
-                Wanted::Exec { command, wires } | Wanted::ExecWith { command, wires, .. } => run(&command, wires),
-                Wanted::Attach { wires } | Wanted::Held { wires } => run(&["cat".to_owned()], wires),
-                Wanted::Port { .. } => Err(SessionError::Failed("no process".to_owned())),
+                SessionKind::Exec { wires, .. } if wires.tty => Ok(terminal()),
+                SessionKind::Exec { command, wires } | SessionKind::ExecWith { command, wires, .. } => {
+                    run(&command, wires)
+                }
+                SessionKind::Attach { wires } | SessionKind::Held { wires } => run(&["cat".to_owned()], wires),
+                SessionKind::Port { .. } => Err(SessionError::Failed("no process".to_owned())),
             }
         })
     }

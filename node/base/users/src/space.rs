@@ -155,14 +155,14 @@ pub struct Space {
 
 /// An object that a space needs.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Wanted {
+pub struct DesiredObject {
     /// The path of its collection.
     pub collection: String,
     /// The object, if it must be created.
     pub object: Value,
 }
 
-impl Wanted {
+impl DesiredObject {
     /// Its own path.
     #[must_use]
     pub fn path(&self) -> String {
@@ -212,10 +212,10 @@ impl Space {
 
     /// Its objects, in the order of rule 3.
     #[must_use]
-    pub fn objects(&self, limits: &Limits) -> Vec<Wanted> {
+    pub fn objects(&self, limits: &Limits) -> Vec<DesiredObject> {
         let labels = json!({USER_LABEL: self.user, ENFORCE_LABEL: "baseline"});
         let namespace = json!({"kind": "Namespace", "metadata": {"name": self.namespace, "labels": labels}});
-        let mut all = vec![Wanted { collection: "/api/v1/namespaces".to_owned(), object: namespace }];
+        let mut all = vec![DesiredObject { collection: "/api/v1/namespaces".to_owned(), object: namespace }];
         all.extend(self.quotas(limits));
         all.extend(self.policies());
         let mut binding = self.object(&format!("/apis/{RBAC}/v1"), "RoleBinding", &binding_name(&self.user, ROLE));
@@ -227,9 +227,9 @@ impl Space {
 
     /// Rule 4: the merge patch for one of its objects that exists, if that must change.
     #[must_use]
-    pub fn patch(&self, wanted: &Wanted, stored: &Value, limits: &Limits) -> Option<Value> {
+    pub fn patch(&self, desired: &DesiredObject, stored: &Value, limits: &Limits) -> Option<Value> {
         let mut spec = stored["spec"].clone();
-        match (wanted.object["kind"].as_str()?, stored["metadata"]["name"] == GUARD) {
+        match (desired.object["kind"].as_str()?, stored["metadata"]["name"] == GUARD) {
             ("Namespace", _) => {
                 let level = stored["metadata"]["labels"][ENFORCE_LABEL].as_str();
                 let is_own = Owner::of(stored) == Owner::User(&self.user);
@@ -245,20 +245,20 @@ impl Space {
                 items.filter(|item| item["type"] == "Container").for_each(|item| limits.set_defaults(item));
             }
             // The user may have changed them, and an adopted namespace has those of its last user.
-            ("NetworkPolicy", _) => return Some(wanted.object.clone()),
-            ("RoleBinding", _) => return Some(json!({"subjects": wanted.object["subjects"]})),
+            ("NetworkPolicy", _) => return Some(desired.object.clone()),
+            ("RoleBinding", _) => return Some(json!({"subjects": desired.object["subjects"]})),
             _ => {}
         }
         (spec != stored["spec"]).then(|| json!({"spec": spec}))
     }
 
-    fn object(&self, version: &str, kind: &str, name: &str) -> Wanted {
+    fn object(&self, version: &str, kind: &str, name: &str) -> DesiredObject {
         let plural = format!("{}s", kind.to_lowercase()).replace("policys", "policies");
         let object = json!({"kind": kind, "metadata": {"name": name, "labels": {USER_LABEL: self.user}}});
-        Wanted { collection: format!("{version}/namespaces/{}/{plural}", self.namespace), object }
+        DesiredObject { collection: format!("{version}/namespaces/{}/{plural}", self.namespace), object }
     }
 
-    fn quotas(&self, limits: &Limits) -> [Wanted; 3] {
+    fn quotas(&self, limits: &Limits) -> [DesiredObject; 3] {
         let mut quota = self.object("/api/v1", "ResourceQuota", GUARD);
         // Every node stores all objects, and has only so many ports.
         quota.object["spec"]["hard"] = json!({
@@ -285,7 +285,7 @@ impl Space {
     }
 
     /// Policies add up. So the one that joins the user's own pods leaves out those of Compose, whose networks say who meets.
-    fn policies(&self) -> [Wanted; 2] {
+    fn policies(&self) -> [DesiredObject; 2] {
         let policy = |name: &str, pods: Value, namespaces: Value| {
             let mut policy = self.object("/apis/networking.k8s.io/v1", "NetworkPolicy", name);
             let rule = json!({"from": [{"namespaceSelector": namespaces}]});

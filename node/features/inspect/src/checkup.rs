@@ -16,7 +16,7 @@ use skein_api::backend::{ApiRef, Stopped};
 use skein_core::node::Node;
 use skein_crdt_state::ObjectKey;
 use skein_gossip::{NodeId, Now};
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_model::status::CHECKUP;
 use skein_netplan::arp::ArpState;
 use skein_netplan::exposure::{host_ports_of, port_name, ports_of_ingress};
@@ -125,7 +125,7 @@ pub(crate) async fn run(inspector: Arc<Inspector>) {
 /// Also publishes all that was found.
 async fn watch_ports(
     inspector: &Inspector,
-    network: &watch::Receiver<Wanted>,
+    network: &watch::Receiver<DesiredNetwork>,
     found: &watch::Sender<Checkup>,
 ) -> Result<(), Stopped> {
     let (mut listeners, mut policies) = (Listeners::default(), BTreeSet::new());
@@ -272,7 +272,7 @@ async fn refuses(address: SocketAddrV4) -> bool {
 
 async fn watch_names(
     inspector: &Inspector,
-    network: &watch::Receiver<Wanted>,
+    network: &watch::Receiver<DesiredNetwork>,
     found: &watch::Sender<Checkup>,
 ) -> Result<(), Stopped> {
     let (mut silent_rounds, mut blocked_rounds) = (0_u32, 0_u32);

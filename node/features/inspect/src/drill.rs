@@ -28,7 +28,7 @@ use skein_gossip::{NodeId, Now};
 use skein_handle::actions::Recorder;
 use skein_handle::core_handle::CoreHandle;
 use skein_handle::members::reported_addresses;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_kube::status::Status;
 use skein_model::release::Feature;
 use skein_network::CommandError;
@@ -128,7 +128,7 @@ enum Rules {
 /// This node's part in drills.
 pub(crate) struct Drills {
     core: CoreHandle,
-    network: watch::Receiver<Wanted>,
+    network: watch::Receiver<DesiredNetwork>,
     /// Where this daemon listens for peers.
     port: u16,
     forecasts: Arc<Forecasts>,
@@ -140,7 +140,7 @@ impl Drills {
     pub(crate) fn new(
         core: &CoreHandle,
         images: &Arc<skein_images::Images>,
-        network: &watch::Receiver<Wanted>,
+        network: &watch::Receiver<DesiredNetwork>,
         port: u16,
     ) -> Arc<Self> {
         let forecasts = Forecasts::new(core.clone(), images.clone());

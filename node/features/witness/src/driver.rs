@@ -18,7 +18,7 @@ use skein_api::backend::Stopped;
 use skein_core::node::{Input, Node};
 use skein_gossip::NodeId;
 use skein_handle::core_handle::CoreHandle;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_model::witness::{PairId, Reply, Request, TIMEOUT, WitnessReply};
 use tokio::sync::watch;
 use tracing::{debug, info};
@@ -121,7 +121,7 @@ pub struct Driver {
     me: NodeId,
     folder: String,
     core: CoreHandle,
-    network: watch::Receiver<Wanted>,
+    network: watch::Receiver<DesiredNetwork>,
     /// Starting a process would hold up the core's own thread.
     workers: tokio::runtime::Handle,
     places: Mutex<Places>,
@@ -134,7 +134,7 @@ pub struct Driver {
 impl Driver {
     /// The requests will run on the caller's runtime.
     #[must_use]
-    pub fn new(node: &Node, core: &CoreHandle, network: &watch::Receiver<Wanted>) -> Arc<Self> {
+    pub fn new(node: &Node, core: &CoreHandle, network: &watch::Receiver<DesiredNetwork>) -> Arc<Self> {
         Arc::new(Driver {
             me: node.me(),
             folder: format!("skein-{}", node.store().cluster()),

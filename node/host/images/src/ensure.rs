@@ -25,9 +25,9 @@ use crate::scope::{namespace_of_slot, not_yours};
 use crate::service::{Chosen, Images, Listed, lock};
 use crate::{Credentials, EngineImage, Error, Result, Settings};
 
-/// A pod's need for an image.
+/// A pod's request for an image.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct ImageRequest {
     /// The reference, as the pod has it.
     pub image: String,
     /// When a registry is asked.
@@ -63,7 +63,7 @@ pub struct Ensured {
 /// One attempt at a wish.
 struct Job<'a> {
     images: &'a Arc<Images>,
-    wish: &'a Wish,
+    request: &'a ImageRequest,
     /// What the engine is asked for: the wish's reference, or the full name of a namespace's image.
     image: String,
     reference: Reference,
@@ -97,14 +97,18 @@ impl Images {
     ///
     /// `None`: the caller goes on by itself. The cluster shares no images yet, the reference is invalid, or the workload is from before
     /// the upgrade that brought sharing and its engine has the image.
-    pub fn ensure<'a>(self: &'a Arc<Self>, wish: &'a Wish) -> BoxFuture<'a, Option<Result<Ensured>>> {
-        let recipient = Recipient { namespace: namespace_of_slot(&wish.slot), opens: wish.slot.is_empty() };
-        Box::pin(async move { self.ensure_for(wish, &recipient).await })
+    pub fn ensure<'a>(self: &'a Arc<Self>, request: &'a ImageRequest) -> BoxFuture<'a, Option<Result<Ensured>>> {
+        let recipient = Recipient { namespace: namespace_of_slot(&request.slot), opens: request.slot.is_empty() };
+        Box::pin(async move { self.ensure_for(request, &recipient).await })
     }
 
-    pub(crate) async fn ensure_for(self: &Arc<Self>, wish: &Wish, recipient: &Recipient) -> Option<Result<Ensured>> {
-        let key = (image_group(&wish.slot), wish.image.clone());
-        let mut job = match Box::pin(self.begin(wish, recipient)).await {
+    pub(crate) async fn ensure_for(
+        self: &Arc<Self>,
+        request: &ImageRequest,
+        recipient: &Recipient,
+    ) -> Option<Result<Ensured>> {
+        let key = (image_group(&request.slot), request.image.clone());
+        let mut job = match Box::pin(self.begin(request, recipient)).await {
             Some(Ok(job)) => job,
             Some(Err(error)) => return Some(Err(error)),
             None => {
@@ -115,7 +119,7 @@ impl Images {
         let ensured = Box::pin(job.run()).await;
         if let Ok(Ensured { id: Some(id), .. }) = &ensured {
             // Under the pod's own reference the engine may have a shared image.
-            let is_named = job.is_named(id) && job.image == wish.image;
+            let is_named = job.is_named(id) && job.image == request.image;
             lock(&self.chosen).insert(key, Chosen { id: id.clone(), name: is_named.then(|| job.name.clone()) });
         }
         Some(ensured)
@@ -129,12 +133,16 @@ impl Images {
         if name.is_some_and(has_name) { None } else { Some(id) }
     }
 
-    async fn begin<'a>(self: &'a Arc<Self>, wish: &'a Wish, recipient: &Recipient) -> Option<Result<Job<'a>>> {
-        let written = Reference::parse(&wish.image)?.familiar().to_string();
+    async fn begin<'a>(
+        self: &'a Arc<Self>,
+        request: &'a ImageRequest,
+        recipient: &Recipient,
+    ) -> Option<Result<Job<'a>>> {
+        let written = Reference::parse(&request.image)?.familiar().to_string();
         let cluster = &self.config.cluster;
-        let (view, is_old) = join(cluster.view(), cluster.predates_sharing(wish.slot.clone())).await;
+        let (view, is_old) = join(cluster.view(), cluster.predates_sharing(request.slot.clone())).await;
         let (view, namespace) = (view?, recipient.namespace.as_deref());
-        let image = match Box::pin(self.image_meant(&view, wish, &written, namespace)).await {
+        let image = match Box::pin(self.image_meant(&view, request, &written, namespace)).await {
             Ok(image) => image,
             Err(error) => return Some(Err(error)),
         };
@@ -151,16 +159,16 @@ impl Images {
         let is_foreign =
             |(here, namespace): (&Listed, &str)| is_shared && lock(&self.kept).is_of_others(here, namespace);
         if here.as_ref().zip(namespace).is_some_and(is_foreign) {
-            return Some(Err(not_yours(&wish.image)));
+            return Some(Err(not_yours(&request.image)));
         }
-        let is_unfetched = |(_, program): &Listed| !self.has_fetched_for(&wish.slot, &name, program);
+        let is_unfetched = |(_, program): &Listed| !self.has_fetched_for(&request.slot, &name, program);
         if is_old && is_shared && here.as_ref().is_some_and(is_unfetched) {
             return None;
         }
         let origin = Origin::new(&Arc::new(self.with_own_report(view)));
         Some(Ok(Job {
             images: self,
-            wish,
+            request,
             image,
             reference,
             name,
@@ -222,7 +230,7 @@ impl Job<'_> {
             return Ok(Ensured { id: Some(id), image: self.image.clone(), is_new, is_newly_named });
         }
         let images = self.images;
-        lock(&images.pulls).push((self.wish.image.clone(), Instant::now(), self.origin.progress.clone()));
+        lock(&images.pulls).push((self.request.image.clone(), Instant::now(), self.origin.progress.clone()));
         let _shown = Shown(images, self.origin.progress.clone());
         let _turn = images.pulling.acquire().await;
         let id = match Box::pin(self.install(&pin)).await {
@@ -282,7 +290,7 @@ impl Job<'_> {
         // The next attempt goes on where this one ended. The engine would begin again.
         let is_paused =
             matches!(error, Error::Unavailable(_) | Error::Missing(_)) && lock(&self.origin.progress).has_begun();
-        !image.is_own && self.wish.policy != PullPolicy::Never && !is_paused
+        !image.is_own && self.request.policy != PullPolicy::Never && !is_paused
     }
 
     async fn pull_pinned_by_engine(&mut self, pinned: &Image, cause: &Error) -> Result<String> {

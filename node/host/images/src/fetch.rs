@@ -52,20 +52,20 @@ impl Origin {
 
 /// A blob or a manifest to fetch.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct FetchRequest {
     pub(crate) digest: Digest,
     /// Its size, or the most that it may have.
     pub(crate) limit: u64,
     pub(crate) is_manifest: bool,
 }
 
-impl Wanted {
+impl FetchRequest {
     pub(crate) fn manifest(digest: &Digest) -> Self {
-        Wanted { digest: digest.clone(), limit: DOCUMENT_BYTES, is_manifest: true }
+        FetchRequest { digest: digest.clone(), limit: DOCUMENT_BYTES, is_manifest: true }
     }
 
     pub(crate) fn blob(descriptor: &Descriptor) -> Self {
-        Wanted { digest: descriptor.digest.clone(), limit: descriptor.size, is_manifest: false }
+        FetchRequest { digest: descriptor.digest.clone(), limit: descriptor.size, is_manifest: false }
     }
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Arrival {
 pub(crate) struct Sink<'a> {
     writer: &'a mut Writer,
     arrival: &'a watch::Sender<Arrival>,
-    pub(crate) wanted: &'a Wanted,
+    pub(crate) request: &'a FetchRequest,
 }
 
 impl Sink<'_> {
@@ -93,12 +93,12 @@ impl Sink<'_> {
 
     /// A registry has no marks.
     pub(crate) async fn accept(&mut self, part: &[u8], mark: Option<&Mark>) -> Result<()> {
-        if self.writer.len.saturating_add(part.len() as u64) > self.wanted.limit {
+        if self.writer.len.saturating_add(part.len() as u64) > self.request.limit {
             return Err(Error::Unavailable("more arrives of a blob than its manifest says".to_owned()));
         }
         if let Some(mark) = mark {
             if !self.writer.write_marked(part, mark).await? {
-                return Err(Error::Corrupt(self.wanted.digest.clone()));
+                return Err(Error::Corrupt(self.request.digest.clone()));
             }
         } else {
             self.writer.write(part).await?;
@@ -116,7 +116,7 @@ impl Sink<'_> {
 
 impl Images {
     pub(crate) async fn fetch_manifest(self: &Arc<Self>, origin: &Origin, digest: &Digest) -> Result<Manifest> {
-        self.fetch(origin, Wanted::manifest(digest)).await?;
+        self.fetch(origin, FetchRequest::manifest(digest)).await?;
         self.store.manifest(digest).await
     }
 
@@ -132,14 +132,14 @@ impl Images {
             }
             let manifest = self.fetch_manifest(&origin, &digest).await?;
             open.extend(manifest.children().map(|child| child.digest.clone()));
-            blobs.extend(manifest.blobs().map(Wanted::blob));
+            blobs.extend(manifest.blobs().map(FetchRequest::blob));
         }
         self.fetch_blobs(&origin, blobs).await?;
         self.hold(root).await
     }
 
     /// Fetches blobs, if there is room for all of them.
-    pub(crate) async fn fetch_blobs(self: &Arc<Self>, origin: &Origin, blobs: Vec<Wanted>) -> Result<()> {
+    pub(crate) async fn fetch_blobs(self: &Arc<Self>, origin: &Origin, blobs: Vec<FetchRequest>) -> Result<()> {
         let (mut fetches, mut missing) = (Vec::new(), 0_u64);
         for blob in blobs {
             let have = self.store.size(&blob.digest).unwrap_or(0);
@@ -158,9 +158,9 @@ impl Images {
     }
 
     /// Makes sure that a blob is in the store. It goes on arriving if the caller gives up, since peers may read along.
-    pub(crate) async fn fetch(self: &Arc<Self>, origin: &Origin, wanted: Wanted) -> Result<()> {
-        let digest = wanted.digest.clone();
-        let Some(mut arrival) = self.arrival(origin, wanted) else { return Ok(()) };
+    pub(crate) async fn fetch(self: &Arc<Self>, origin: &Origin, request: FetchRequest) -> Result<()> {
+        let digest = request.digest.clone();
+        let Some(mut arrival) = self.arrival(origin, request) else { return Ok(()) };
         loop {
             let now = arrival.borrow_and_update().clone();
             lock(&origin.progress).arrived(&digest, now.have, &now.from);
@@ -172,27 +172,27 @@ impl Images {
     }
 
     /// Joins or begins a download; `None`: the blob is here.
-    fn arrival(self: &Arc<Self>, origin: &Origin, wanted: Wanted) -> Option<watch::Receiver<Arrival>> {
+    fn arrival(self: &Arc<Self>, origin: &Origin, request: FetchRequest) -> Option<watch::Receiver<Arrival>> {
         let mut arrivals = lock(&self.arrivals);
-        if let Some(arrival) = arrivals.get(&wanted.digest) {
+        if let Some(arrival) = arrivals.get(&request.digest) {
             return Some(arrival.clone());
         }
-        if self.store.size(&wanted.digest).is_some() {
+        if self.store.size(&request.digest).is_some() {
             return None;
         }
         let (sender, arrival) = watch::channel(Arrival::default());
-        arrivals.insert(wanted.digest.clone(), arrival.clone());
+        arrivals.insert(request.digest.clone(), arrival.clone());
         let (images, origin) = (self.clone(), origin.clone());
         tokio::spawn(async move {
-            let end = Box::pin(images.download(&origin, &wanted, &sender)).await;
-            lock(&images.arrivals).remove(&wanted.digest);
+            let end = Box::pin(images.download(&origin, &request, &sender)).await;
+            lock(&images.arrivals).remove(&request.digest);
             sender.send_modify(|arrival| arrival.end = Some(end));
         });
         Some(arrival)
     }
 
-    async fn download(&self, origin: &Origin, wanted: &Wanted, arrival: &watch::Sender<Arrival>) -> Result<()> {
-        let (view, digest) = (&*origin.view, &wanted.digest);
+    async fn download(&self, origin: &Origin, request: &FetchRequest, arrival: &watch::Sender<Arrival>) -> Result<()> {
+        let (view, digest) = (&*origin.view, &request.digest);
         let mut writer = match self.resume(digest.hex()) {
             Some(writer) => writer,
             None => self.store.writer().await?,
@@ -202,9 +202,9 @@ impl Images {
         for _ in 0..MAX_SOURCES {
             let before = self.join(view, digest, &failed).await;
             let (peer, start) = (chain::source(view, &before, &origin.holders, &failed), writer.len);
-            let sink = Sink { writer: &mut writer, arrival, wanted };
+            let sink = Sink { writer: &mut writer, arrival, request };
             let Some(read) = Box::pin(self.read_source(origin, peer, sink)).await else { break };
-            let is_over = read.is_ok() || (writer.len == wanted.limit && writer.len > start);
+            let is_over = read.is_ok() || (writer.len == request.limit && writer.len > start);
             match read {
                 Err(error @ (Error::Full(_) | Error::Io(_))) => return Err(error),
                 _ if is_over && writer.digest() == *digest => return writer.commit(digest).await,
@@ -251,7 +251,7 @@ impl Images {
 }
 
 async fn read_upstream(upstream: &Upstream, mut sink: Sink<'_>) -> Result<()> {
-    let path = format!("{}/{}", if sink.wanted.is_manifest { "manifests" } else { "blobs" }, sink.wanted.digest);
+    let path = format!("{}/{}", if sink.request.is_manifest { "manifests" } else { "blobs" }, sink.request.digest);
     let mut response = upstream.request(Method::GET, &path, sink.have()).await?;
     // A registry need not honour a range.
     let mut skip = if response.status().as_u16() == 206 { 0 } else { sink.have() };

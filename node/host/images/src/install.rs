@@ -12,7 +12,7 @@ use skein_gossip::NodeId;
 use skein_model::runtime::Login;
 use tokio::time::Instant;
 
-use crate::fetch::{Origin, Wanted};
+use crate::fetch::{FetchRequest, Origin};
 use crate::oci::{Descriptor, Digest, architecture_of};
 use crate::peers::Request;
 use crate::report::{Pin, View};
@@ -180,7 +180,7 @@ impl Images {
         let fetching = async {
             match is_whole {
                 true => self.fetch_tree(origin, manifest).await,
-                false => self.fetch_blobs(origin, new.iter().map(Wanted::blob).collect()).await,
+                false => self.fetch_blobs(origin, new.iter().map(FetchRequest::blob).collect()).await,
             }
         };
         let promise = Promise { blobs: blobs.clone(), deferred, origin: origin.clone() };
@@ -282,7 +282,7 @@ impl Images {
     async fn fetch_config(self: &Arc<Self>, origin: &Origin, name: &str, manifest: &Digest) -> Result<Value> {
         let config = self.fetch_manifest(origin, manifest).await?.config;
         let config = config.ok_or_else(|| Error::Invalid(format!("{name} is an index of indexes")))?;
-        self.fetch(origin, Wanted::blob(&config)).await?;
+        self.fetch(origin, FetchRequest::blob(&config)).await?;
         let bytes = self.store.read(&config.digest).await?;
         serde_json::from_slice(&bytes).map_err(|_| Error::Invalid(format!("{name} is an artifact, and no image")))
     }

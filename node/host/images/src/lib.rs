@@ -52,7 +52,7 @@ pub use self::backup::Running;
 pub use self::earlier::{Earlier, Unavailable};
 pub use self::endpoint::verbs::{Permissions, Row, VERBS_PATH};
 pub use self::endpoint::{Author, CHALLENGE, PORT, password_of};
-pub use self::ensure::{Ensured, Wish};
+pub use self::ensure::{Ensured, ImageRequest};
 pub use self::oci::Digest;
 pub use self::progress::size;
 pub use self::report::{Peer, Report, Tag, View, tag_key};

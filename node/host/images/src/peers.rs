@@ -156,7 +156,7 @@ impl Images {
     }
 
     pub(crate) async fn read_peer(&self, source: Source, name: &str, mut sink: Sink<'_>) -> Result<()> {
-        let digest = sink.wanted.digest.clone();
+        let digest = sink.request.digest.clone();
         let failed = |error: io::Error| Error::Unavailable(format!("{name} does not send {digest}: {error}"));
         let request = Request::Blob { digest: digest.clone(), offset: sink.have(), may_follow: source.may_follow };
         let opened = timeout(SILENCE_LIMIT, self.request(source.node, &request)).await;

@@ -31,7 +31,7 @@ use crate::oci::{self, Manifest};
 use crate::service::lock;
 use crate::upstream::Upstream;
 use crate::{Body, Cluster, Config, Digest, Engine, EngineImage, Images, Notice, Peer, Result, Settings, Stream};
-use crate::{Credentials, Right, Rights, Tag, View, Wish};
+use crate::{Credentials, ImageRequest, Right, Rights, Tag, View};
 
 /// The name of a ReplicaSet that is older than the sharing of images.
 const BEFORE_UPGRADE: &str = "ancient";
@@ -328,13 +328,13 @@ async fn cluster(count: u8) -> (Arc<World>, Vec<Node>) {
     (world, nodes)
 }
 
-fn wish(image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> Wish {
+fn wish(image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> ImageRequest {
     wish_in("default", image, set, policy, login)
 }
 
-fn wish_in(namespace: &str, image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> Wish {
+fn wish_in(namespace: &str, image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> ImageRequest {
     let set = ObjectKey::root(&Kind::new("Namespace"), namespace, 1).child(&Kind::new("ReplicaSet.apps"), set, 1);
-    Wish {
+    ImageRequest {
         image: image.to_owned(),
         policy,
         logins: login.into_iter().collect(),
@@ -363,8 +363,8 @@ impl Node {
     }
 
     /// The id of the image that the pod would start from.
-    async fn get(&self, wish: &Wish) -> Result<String> {
-        Ok(self.images.ensure(wish).await.unwrap()?.id.unwrap())
+    async fn get(&self, request: &ImageRequest) -> Result<String> {
+        Ok(self.images.ensure(request).await.unwrap()?.id.unwrap())
     }
 
     /// The files of its store, whole or not.

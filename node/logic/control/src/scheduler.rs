@@ -13,7 +13,7 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 use skein_model::objects::needs::PodNeeds;
 
-use crate::view::images::{Architectures, Images, Wanted};
+use crate::view::images::{Architectures, Images, RequiredImages};
 use crate::view::used::Used;
 use crate::view::{NodeView, PodSetView, SlotView, View, uses_resources};
 
@@ -98,7 +98,7 @@ pub struct Room<'a> {
     /// How many pods of a ReplicaSet or a workload each node has, of those that were asked for.
     spread: BTreeMap<ObjectKey, Vec<u32>>,
     /// The nodes as they stand for the group that was asked for last.
-    order: Option<(Order, Wanted, Topology)>,
+    order: Option<(Order, RequiredImages, Topology)>,
     sites: SiteRanking<'a>,
     /// How their sites rank for that group, by node.
     site_ranks: BTreeMap<usize, usize>,
@@ -369,7 +369,7 @@ impl<'a> Room<'a> {
     }
 
     /// Looks at all nodes for a group.
-    fn order_for(&mut self, ask: &Ask<'_>) -> (Order, Wanted, Topology) {
+    fn order_for(&mut self, ask: &Ask<'_>) -> (Order, RequiredImages, Topology) {
         let data_nodes = self.free_data_nodes(ask);
         let has_data = |i: usize| data_nodes.is_empty() || data_nodes.contains(&self.nodes[i].node.id);
         let will_do = |i: &usize| has_data(*i) && filter::refusal(&self.nodes[*i], ask.needs).is_none();
@@ -378,7 +378,7 @@ impl<'a> Room<'a> {
             self.count_spread(ask);
         }
         self.site_ranks = self.sites.ranks(&self.nodes, &fitting, ask);
-        let (mut order, wanted) = (Order::new(ask.group), Wanted::of(&ask.needs.images));
+        let (mut order, wanted) = (Order::new(ask.group), RequiredImages::of(&ask.needs.images));
         // Keys are long to compare, and nodes are many.
         let [of_group, of_workload] = [ask.group, ask.workload].map(|owner| self.spread.get(owner));
         let count = |counts: Option<&Vec<u32>>, i: usize| counts.map_or(0, |counts| counts[i]);
@@ -391,9 +391,9 @@ impl<'a> Room<'a> {
     }
 
     /// How a node stands now.
-    fn standing(&self, wanted: &Wanted, i: usize, ask: &Ask<'_>) -> NodeScore {
+    fn standing(&self, required: &RequiredImages, i: usize, ask: &Ask<'_>) -> NodeScore {
         let count = |owner: &ObjectKey| self.spread.get(owner).map_or(0, |counts| counts[i]);
-        score::standing(&self.nodes[i], ask.needs, wanted, count(ask.group), count(ask.workload))
+        score::standing(&self.nodes[i], ask.needs, required, count(ask.group), count(ask.workload))
             .at_site(self.site_ranks.get(&i))
     }
 

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use skein_gossip::{Instant, NodeId};
 
 use super::leader::{LeaderState, PeerProgress};
-use super::voters::{MAX_VOTERS, SetVersion, VoterSet, Wish};
+use super::voters::{DesiredVoters, MAX_VOTERS, SetVersion, VoterSet};
 use super::wire::Frame;
 use super::{Election, Output, Role};
 
@@ -103,15 +103,15 @@ impl Election {
 
     fn next_voters(&self, leader_state: &LeaderState) -> Option<VoterSet> {
         let voters = &self.record.voters;
-        self.with_wish(leader_state, |wish| {
-            leader_state.marker.and_then(|id| voters.begin_pair(wish, id)).or_else(|| voters.step(wish))
+        self.with_wish(leader_state, |desired| {
+            leader_state.marker.and_then(|id| voters.begin_pair(desired, id)).or_else(|| voters.step(desired))
         })
     }
 
     pub(super) fn with_wish(
         &self,
         leader_state: &LeaderState,
-        step: impl FnOnce(&Wish<'_>) -> Option<VoterSet>,
+        step: impl FnOnce(&DesiredVoters<'_>) -> Option<VoterSet>,
     ) -> Option<VoterSet> {
         let latest = leader_state.beats.back().map(|(_, at)| *at)?;
         let fresh =
@@ -124,7 +124,7 @@ impl Election {
         let members = &members.difference(&self.observers).copied().collect::<BTreeSet<NodeId>>();
         self.exclude_roaming(members, &mut unwanted);
         let preferences = &self.preferences;
-        step(&Wish { members, reachable: &reachable, unwanted: &unwanted, leader: self.me, preferences })
+        step(&DesiredVoters { members, reachable: &reachable, unwanted: &unwanted, leader: self.me, preferences })
     }
 
     /// Whether enough of these voters were seen to hold the same decisions since this set was written. A voter with a corrupt or

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use skein_gossip::{Instant, NodeId};
 
 use super::candidate::CampaignReason;
-use super::voters::{MAX_WEIGHT, SetVersion, VoterSet, Wish};
+use super::voters::{DesiredVoters, MAX_WEIGHT, SetVersion, VoterSet};
 use super::{Election, Role};
 
 /// What makes two voters a pair.
@@ -37,23 +37,23 @@ impl VoterSet {
     }
 
     /// Whether these voters should be a pair.
-    fn suits_pair(&self, wish: &Wish<'_>) -> bool {
-        let stays = |voter: &NodeId| wish.reachable.contains(voter) && !wish.unwanted.contains(voter);
-        wish.preferences.wants_pair
+    fn suits_pair(&self, desired: &DesiredVoters<'_>) -> bool {
+        let stays = |voter: &NodeId| desired.reachable.contains(voter) && !desired.unwanted.contains(voter);
+        desired.preferences.wants_pair
             && self.weights.len() == 2
-            && self.weights.keys().eq(wish.members)
+            && self.weights.keys().eq(desired.members)
             && self.weights.keys().all(stays)
     }
 
     /// The first set of a pair, if one should begin (rule 4).
-    pub(super) fn begin_pair(&self, wish: &Wish<'_>, id: u64) -> Option<Self> {
-        let deciding = self.heavy().filter(|_| self.pair.is_none() && self.suits_pair(wish))?;
+    pub(super) fn begin_pair(&self, desired: &DesiredVoters<'_>, id: u64) -> Option<Self> {
+        let deciding = self.heavy().filter(|_| self.pair.is_none() && self.suits_pair(desired))?;
         let weights = self.weights.keys().map(|voter| (*voter, MAX_WEIGHT)).collect();
         Some(VoterSet { at: self.at.next(), weights, pair: Some(Pair { id, only: Some(deciding) }) })
     }
 
     /// The next set of a pair (rules 4 and 5). `None`: it is in force, and stays so.
-    pub(super) fn step_of_pair(&self, pair: Pair, wish: &Wish<'_>) -> Option<Self> {
+    pub(super) fn step_of_pair(&self, pair: Pair, desired: &DesiredVoters<'_>) -> Option<Self> {
         let with =
             |only| VoterSet { at: self.at.next(), weights: self.weights.clone(), pair: Some(Pair { only, ..pair }) };
         let without = |deciding: NodeId| {
@@ -61,10 +61,10 @@ impl VoterSet {
             let weights = self.weights.keys().map(|voter| (*voter, weight(voter))).collect();
             VoterSet { at: self.at.next(), weights, pair: None }
         };
-        match (pair.only, self.suits_pair(wish)) {
+        match (pair.only, self.suits_pair(desired)) {
             (None, true) => None,
             (Some(_), true) => Some(with(None)),
-            (None, false) => Some(with(Some(self.should_decide(wish)?))),
+            (None, false) => Some(with(Some(self.should_decide(desired)?))),
             (Some(only), false) => Some(without(only)),
         }
     }
@@ -81,7 +81,7 @@ impl Election {
             && leader_state.marker.is_none()
             && voters.at.term == leader_state.term
             && self.acknowledgers().is_some_and(|acknowledgers| acknowledgers.len() == 2)
-            && self.with_wish(leader_state, |wish| voters.begin_pair(wish, 0)).is_some()
+            && self.with_wish(leader_state, |desired| voters.begin_pair(desired, 0)).is_some()
     }
 
     pub(super) fn on_marked(&mut self, id: u64) {

@@ -108,30 +108,32 @@ impl VoterSet {
     }
 
     /// Who should have the deciding vote: the user's choice, else who has it, else the leader, else any. Drained voters come last.
-    pub(super) fn should_decide(&self, wish: &Wish<'_>) -> Option<NodeId> {
-        let Preferences { chosen, drained, .. } = wish.preferences;
-        let order = chosen.iter().copied().chain(self.heavy()).chain([wish.leader]).chain(self.weights.keys().copied());
-        let stays = |node: &NodeId| wish.reachable.contains(node) && !wish.unwanted.contains(node);
+    pub(super) fn should_decide(&self, desired: &DesiredVoters<'_>) -> Option<NodeId> {
+        let Preferences { chosen, drained, .. } = desired.preferences;
+        let order =
+            chosen.iter().copied().chain(self.heavy()).chain([desired.leader]).chain(self.weights.keys().copied());
+        let stays = |node: &NodeId| desired.reachable.contains(node) && !desired.unwanted.contains(node);
         // Of equals this is the first.
         order.filter(|node| self.weights.contains_key(node) && stays(node)).min_by_key(|node| drained.contains(node))
     }
 
-    /// The next set on the way to what `wish` asks for, one unit of weight away from this one; `None`: it is there.
+    /// The next set on the way to what `desired` asks for, one unit of weight away from this one; `None`: it is there.
     ///
     /// Removals come first, then additions. Last, an even number of voters gets one that weighs 2, so that
     /// one half of a cluster cut in two is quorate, and an odd number gets none.
-    pub(super) fn step(&self, wish: &Wish<'_>) -> Option<Self> {
+    pub(super) fn step(&self, desired: &DesiredVoters<'_>) -> Option<Self> {
         if let Some(pair) = self.pair {
-            return self.step_of_pair(pair, wish);
+            return self.step_of_pair(pair, desired);
         }
         let mut weights = self.weights.clone();
-        let has_gone = |n: &NodeId| !wish.members.contains(n) && !injected::is(Bug::RemovedKeepsVote);
-        let gone = self.weights.iter().find(|(n, _)| has_gone(n) || wish.unwanted.contains(n));
-        let comes = wish
+        let has_gone = |n: &NodeId| !desired.members.contains(n) && !injected::is(Bug::RemovedKeepsVote);
+        let gone = self.weights.iter().find(|(n, _)| has_gone(n) || desired.unwanted.contains(n));
+        let comes = desired
             .reachable
             .iter()
-            .find(|n| wish.members.contains(n) && !wish.unwanted.contains(n) && !self.weights.contains_key(n));
-        if let Some((node, weight)) = gone.filter(|(n, w)| **n != wish.leader && (**w > 1 || self.weights.len() > 1)) {
+            .find(|n| desired.members.contains(n) && !desired.unwanted.contains(n) && !self.weights.contains_key(n));
+        if let Some((node, weight)) = gone.filter(|(n, w)| **n != desired.leader && (**w > 1 || self.weights.len() > 1))
+        {
             if *weight > 1 {
                 weights.insert(*node, weight - 1)
             } else {
@@ -139,12 +141,12 @@ impl VoterSet {
             };
         } else if let Some(node) = comes.filter(|_| self.weights.len() < MAX_VOTERS) {
             // A lone voter takes the deciding vote first. As one of two equals it would stop if the other failed again at once.
-            match self.weights.keys().next().filter(|_| self.total() == 1 && wish.members.len() == 2) {
+            match self.weights.keys().next().filter(|_| self.total() == 1 && desired.members.len() == 2) {
                 Some(lone) => weights.insert(*lone, MAX_WEIGHT),
                 None => weights.insert(*node, 1),
             };
         } else {
-            let deciding = self.should_decide(wish).filter(|_| self.weights.len().is_multiple_of(2));
+            let deciding = self.should_decide(desired).filter(|_| self.weights.len().is_multiple_of(2));
             match (self.heavy(), deciding) {
                 (Some(heavy), _) if Some(heavy) != deciding => weights.insert(heavy, 1),
                 (None, Some(deciding)) => weights.insert(deciding, MAX_WEIGHT),
@@ -156,7 +158,7 @@ impl VoterSet {
 }
 
 /// The leader's target for the voter set.
-pub(super) struct Wish<'a> {
+pub(super) struct DesiredVoters<'a> {
     /// Current members, excluding observers.
     pub(super) members: &'a BTreeSet<NodeId>,
     /// The leader and the nodes that respond to it.
@@ -185,7 +187,9 @@ mod tests {
         let (leader, unwanted) = (NodeId([1; 32]), BTreeSet::new());
         let preferences = &Preferences::default();
         let mut path = vec![voters.clone()];
-        while let Some(next) = voters.step(&Wish { members, reachable, unwanted: &unwanted, leader, preferences }) {
+        while let Some(next) =
+            voters.step(&DesiredVoters { members, reachable, unwanted: &unwanted, leader, preferences })
+        {
             assert!(path.len() < 300, "no end: {voters:?}");
             path.push(next.clone());
             voters = next;

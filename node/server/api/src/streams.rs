@@ -31,7 +31,7 @@ use super::routes::ApiRequest;
 use super::state::{ApiState, Call};
 use super::stream_kind::StreamKind;
 use crate::sessions::forward::{self, PORTS_LIMIT, Target};
-use crate::sessions::request::{self, SessionRequest, Wanted};
+use crate::sessions::request::{self, SessionKind, SessionRequest};
 use crate::sessions::session::{self, Nodes, OpenError};
 use crate::sessions::spdy::Expected;
 use crate::sessions::{Client, PeerStream, channels, frame, serve_socket, serve_spdy};
@@ -134,17 +134,17 @@ async fn admit(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, part: Subres
 }
 
 /// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.
-async fn permit_extras(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, wanted: &Wanted) -> Result<(), Status> {
-    let user = match wanted {
-        Wanted::ExecWith { options, .. }
+async fn permit_extras(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, kind: &SessionKind) -> Result<(), Status> {
+    let user = match kind {
+        SessionKind::ExecWith { options, .. }
             if options.builtin && !api.backend.features().await?.has(Feature::BuiltinCommands) =>
         {
             return Err(Status::bad_request("builtin needs all nodes upgraded; skein peers shows their versions"));
         }
         // The engine acts as root.
-        Wanted::ExecWith { options, .. } if options.builtin => Some("root"),
-        Wanted::ExecWith { options, .. } => options.user.as_deref(),
-        Wanted::Held { .. } => None,
+        SessionKind::ExecWith { options, .. } if options.builtin => Some("root"),
+        SessionKind::ExecWith { options, .. } => options.user.as_deref(),
+        SessionKind::Held { .. } => None,
         _ => return Ok(()),
     };
     if !api.backend.features().await?.has(Feature::ExecOptions) {
@@ -282,11 +282,11 @@ fn ports(query: &Query) -> Result<Vec<u16>, Status> {
     }
 }
 
-fn expected(wanted: &Wanted, has_size: bool) -> Expected {
-    let wires = match wanted {
-        Wanted::Exec { wires, .. } | Wanted::ExecWith { wires, .. } => *wires,
-        Wanted::Attach { wires } | Wanted::Held { wires } => *wires,
-        Wanted::Port { .. } => StdStreams::default(),
+fn expected(kind: &SessionKind, has_size: bool) -> Expected {
+    let wires = match kind {
+        SessionKind::Exec { wires, .. } | SessionKind::ExecWith { wires, .. } => *wires,
+        SessionKind::Attach { wires } | SessionKind::Held { wires } => *wires,
+        SessionKind::Port { .. } => StdStreams::default(),
     };
     Expected { stdin: wires.stdin, stdout: wires.stdout, stderr: wires.stderr, resize: has_size }
 }
@@ -298,20 +298,20 @@ fn session_request(pod: &Value, query: &Query, part: Subresource) -> Result<Sess
     if pod["spec"]["nodeName"].as_str().unwrap_or_default().is_empty() {
         return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
     }
-    let (container, wanted) = match part {
-        Subresource::PortForward => (some_running(pod)?, Wanted::Port { port: 0 }),
+    let (container, kind) = match part {
+        Subresource::PortForward => (some_running(pod)?, SessionKind::Port { port: 0 }),
         _ => {
             let container = logs::container(pod, query)?;
-            let wanted = wanted(pod, &container, query, part)?;
-            (container, wanted)
+            let kind = wanted(pod, &container, query, part)?;
+            (container, kind)
         }
     };
-    let may_have_ended = matches!(wanted, Wanted::Held { .. });
+    let may_have_ended = matches!(kind, SessionKind::Held { .. });
     let is_open = |state: &Value| state["running"].is_object() || (may_have_ended && state["terminated"].is_object());
     let status = status_of(pod, &container).filter(|status| is_open(&status["state"]));
     let status = status.ok_or_else(|| not_running(pod, &container))?;
     let attempt = u32::try_from(status["restartCount"].as_u64().unwrap_or(0)).unwrap_or(u32::MAX);
-    Ok(SessionRequest { uid, pod: name, container, attempt, wanted })
+    Ok(SessionRequest { uid, pod: name, container, attempt, wanted: kind })
 }
 
 /// Says why a container does not run, if its node has said so.
@@ -327,7 +327,7 @@ fn not_running(pod: &Value, container: &str) -> Status {
     status
 }
 
-fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Result<Wanted, Status> {
+fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Result<SessionKind, Status> {
     let flag = |name: &str| query.flag(name);
     let mut wires =
         StdStreams { stdin: flag("stdin")?, stdout: flag("stdout")?, stderr: flag("stderr")?, tty: flag("tty")? };
@@ -348,7 +348,7 @@ fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Res
         // Whether there is a terminal was decided when the container was made.
         wires.tty = has("tty");
         wires.stderr &= !wires.tty;
-        return Ok(if flag("held")? { Wanted::Held { wires } } else { Wanted::Attach { wires } });
+        return Ok(if flag("held")? { SessionKind::Held { wires } } else { SessionKind::Attach { wires } });
     }
     let command: Vec<String> =
         query.iter().filter(|(name, _)| *name == "command").map(|(_, word)| word.to_owned()).collect();
@@ -368,9 +368,9 @@ fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Res
         return Err(Status::bad_request("workdir must begin with /"));
     }
     if options == ExecOptions::default() {
-        return Ok(Wanted::Exec { command, wires });
+        return Ok(SessionKind::Exec { command, wires });
     }
-    Ok(Wanted::ExecWith { command, wires, options })
+    Ok(SessionKind::ExecWith { command, wires, options })
 }
 
 /// A container of a pod that runs: all of them share the pod's network.
@@ -415,13 +415,13 @@ mod tests {
         let running = pod(&json!({"running": {}}));
         let request = ask(&running, "command=ls&command=-l&stdin=1&stdout=true", Subresource::Exec).unwrap();
         let wires = StdStreams { stdin: true, stdout: true, ..StdStreams::default() };
-        assert_eq!(request.wanted, Wanted::Exec { command: vec!["ls".into(), "-l".into()], wires });
+        assert_eq!(request.wanted, SessionKind::Exec { command: vec!["ls".into(), "-l".into()], wires });
         assert_eq!((request.attempt, request.container.as_str()), (2, "web"));
         let both = ask(&running, "command=sh&stdout=1&stderr=1&tty=1", Subresource::Exec).unwrap();
-        let Wanted::Exec { wires, .. } = both.wanted else { panic!("no command") };
+        let SessionKind::Exec { wires, .. } = both.wanted else { panic!("no command") };
         assert!(wires.tty && !wires.stderr, "a terminal has one stream");
         let other = ask(&running, "command=id&stdout=1&user=www&env=A%3D1", Subresource::Exec).unwrap();
-        let Wanted::ExecWith { options, .. } = other.wanted else { panic!("no options") };
+        let SessionKind::ExecWith { options, .. } = other.wanted else { panic!("no options") };
         assert_eq!((options.user.as_deref(), options.env), (Some("www"), vec!["A=1".to_owned()]));
         for wrong in ["env=A", "workdir=here"] {
             assert_eq!(ask(&running, &format!("command=id&stdout=1&{wrong}"), Subresource::Exec).unwrap_err().0, 400);
@@ -465,7 +465,7 @@ mod tests {
         let request = ask(&pod(&json!({"running": {}})), "stdout=1&stderr=1", Subresource::Attach).unwrap();
         assert_eq!(
             request.wanted,
-            Wanted::Attach { wires: StdStreams { stdout: true, tty: true, ..StdStreams::default() } }
+            SessionKind::Attach { wires: StdStreams { stdout: true, tty: true, ..StdStreams::default() } }
         );
     }
 }

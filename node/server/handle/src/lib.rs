@@ -45,7 +45,7 @@ pub struct Handle {
     pub runtime: RuntimeHandle,
     /// `None`: this machine keeps no copies of replicated volumes.
     pub volumes: Option<skein_volumes::Host>,
-    pub network: watch::Receiver<network::Wanted>,
+    pub network: watch::Receiver<network::DesiredNetwork>,
     pub account_tokens: Arc<account_tokens::AccountTokens>,
     /// Cancelled when the daemon stops. Cancelling it stops the daemon.
     pub stop: CancellationToken,

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 /// The desired state of the pod network. Only the latest value matters.
 #[derive(Debug, Clone, Default)]
-pub struct Wanted {
+pub struct DesiredNetwork {
     pub plan: Option<Arc<Plan>>,
     pub names: Option<Arc<Zone>>,
     /// Whether a drill has cut this machine off. All clones share it.
@@ -17,7 +17,7 @@ pub struct Wanted {
     pub complaint: watch::Sender<String>,
 }
 
-impl Wanted {
+impl DesiredNetwork {
     pub fn plan(&self) -> Option<Arc<Plan>> {
         self.plan.clone()
     }

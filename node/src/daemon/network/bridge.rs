@@ -19,7 +19,7 @@ use skein_api::stream_kind::StreamKind;
 use skein_core::node::Input;
 use skein_gossip::NodeId;
 use skein_handle::core_handle::CoreHandle;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_model::paths::Route;
 use skein_net::NetHandle;
 use skein_netplan::chooser::wire::{self, FRAME_HEAD_BYTES, MAX_RELAYED_BYTES};
@@ -96,7 +96,7 @@ async fn read_frames(stream: impl AsyncRead + Unpin, mut take: impl FnMut(Ipv4Ad
 pub(in crate::daemon) struct Bridge {
     core: CoreHandle,
     net: NetHandle,
-    wanted: watch::Receiver<Wanted>,
+    wanted: watch::Receiver<DesiredNetwork>,
     /// The far peers' addresses in the pod network.
     addresses: Mutex<BTreeMap<NodeId, Ipv4Addr>>,
     /// For each far peer whose link may carry a stream.
@@ -110,12 +110,12 @@ impl Bridge {
         tasks: &mut JoinSet<()>,
         core: &CoreHandle,
         net: &NetHandle,
-        wanted: &watch::Receiver<Wanted>,
+        desired: &watch::Receiver<DesiredNetwork>,
     ) -> Arc<Self> {
         let bridge = Arc::new(Self {
             core: core.clone(),
             net: net.clone(),
-            wanted: wanted.clone(),
+            wanted: desired.clone(),
             addresses: Mutex::default(),
             to_peers: Mutex::default(),
             to_process: Backlog::default(),
@@ -245,8 +245,8 @@ impl Bridge {
     }
 }
 
-fn far_peers(wanted: &Wanted) -> BTreeMap<NodeId, Ipv4Addr> {
-    let peers = wanted.plan.iter().flat_map(|plan| &plan.peers);
+fn far_peers(desired: &DesiredNetwork) -> BTreeMap<NodeId, Ipv4Addr> {
+    let peers = desired.plan.iter().flat_map(|plan| &plan.peers);
     peers.filter_map(|peer| Some((peer.far.as_ref()?.node, peer.address))).collect()
 }
 

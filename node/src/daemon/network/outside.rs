@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skein_core::node::Input;
 use skein_handle::core_handle::CoreHandle;
-use skein_handle::network::Wanted;
+use skein_handle::network::DesiredNetwork;
 use skein_model::reachability::Duplicate;
 use skein_netplan::arp::ClusterMark;
 use skein_netplan::plan::LanAddress;
@@ -23,13 +23,13 @@ pub(super) async fn watch(
     core: CoreHandle,
     addresses: &mut Addresses,
     mut stopping: watch::Receiver<Option<Stop>>,
-    mut wanted: watch::Receiver<Wanted>,
+    mut desired: watch::Receiver<DesiredNetwork>,
     mut proxy: watch::Receiver<Arc<skein_ingress::Report>>,
 ) {
     let (mut arp_states, mut reported) = (addresses.arp_states(), Observed::default());
-    let mut is_cut_off = wanted.borrow().is_cut_off.subscribe();
+    let mut is_cut_off = desired.borrow().is_cut_off.subscribe();
     loop {
-        let plan = wanted.borrow_and_update().plan();
+        let plan = desired.borrow_and_update().plan();
         let stays = *stopping.borrow_and_update() != Some(Stop::Machine);
         if *is_cut_off.borrow_and_update() {
             // ARP passes no packet filter. Like a lost machine, this one falls silent without a word.
@@ -51,7 +51,7 @@ pub(super) async fn watch(
             let _ = core.input(Input::NetworkObserved(observed)).await;
         }
         tokio::select! {
-            Ok(()) = wanted.changed() => {}
+            Ok(()) = desired.changed() => {}
             Ok(()) = proxy.changed() => {}
             Ok(()) = is_cut_off.changed() => {}
             Ok(()) = stopping.changed() => {}

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use skein_users::list::{List, User};
-use skein_users::space::{Limits, Owner, Space, Wanted};
+use skein_users::space::{DesiredObject, Limits, Owner, Space};
 use skein_values::MAX_TOKEN_TTL_S as MAX_TTL_S;
 use skein_values::json::elements;
 use skein_wire::MAX_INVITATIONS;
@@ -151,14 +151,16 @@ async fn add(
     }
 }
 
-async fn ensure(client: &Client, space: &Space, wanted: &Wanted, limits: &Limits) -> Result<(), ClientError> {
-    match client.get(&wanted.path()).await {
-        Err(ClientError::Refused { code: 404, .. }) => client.post(&wanted.collection, &wanted.object).await.map(drop),
-        stored => match space.patch(wanted, &stored?, limits) {
+async fn ensure(client: &Client, space: &Space, desired: &DesiredObject, limits: &Limits) -> Result<(), ClientError> {
+    match client.get(&desired.path()).await {
+        Err(ClientError::Refused { code: 404, .. }) => {
+            client.post(&desired.collection, &desired.object).await.map(drop)
+        }
+        stored => match space.patch(desired, &stored?, limits) {
             Some(patch) => {
-                client.patch(&wanted.path(), &patch).await?;
+                client.patch(&desired.path(), &patch).await?;
                 // A LimitRange's defaults are written into each template, where they outlast its changes.
-                if wanted.object["kind"] == "LimitRange" {
+                if desired.object["kind"] == "LimitRange" {
                     note(format!(
                         "warning: the workloads in {} keep the default limits that they got, until they are deleted and made anew",
                         space.namespace

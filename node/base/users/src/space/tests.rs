@@ -12,7 +12,7 @@ fn namespace(user: Option<&str>, level: Option<&str>) -> Value {
     json!({"metadata": {"name": "ann", "labels": {USER_LABEL: user, ENFORCE_LABEL: level}}})
 }
 
-fn wanted(kind: &str, limits: &Limits) -> Wanted {
+fn wanted(kind: &str, limits: &Limits) -> DesiredObject {
     ann().objects(limits).into_iter().find(|wanted| wanted.object["kind"] == kind).unwrap()
 }
 
@@ -60,7 +60,7 @@ fn a_second_run_changes_only_the_limits_that_it_names() {
     let first = Limits { cpu: "2".parse().ok(), ..Limits::default() };
     let second = Limits { memory: "1Gi".parse().ok(), ..Limits::default() };
     let [quota, range] = ["ResourceQuota", "LimitRange"].map(|kind| wanted(kind, &first));
-    let patch = |stored: &Wanted, limits: &Limits| ann().patch(stored, &stored.object, limits);
+    let patch = |stored: &DesiredObject, limits: &Limits| ann().patch(stored, &stored.object, limits);
     assert_eq!([patch(&quota, &Limits::default()), patch(&range, &Limits::default())], [None, None]);
     let hard = &patch(&quota, &second).unwrap()["spec"]["hard"];
     assert_eq!([&hard["limits.cpu"], &hard["limits.memory"], &hard["pods"]], ["2", "1Gi", "20"]);

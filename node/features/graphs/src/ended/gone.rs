@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_api::backend::Backend;
-use skein_api::logs::gone::{Found, GonePods, Wanted};
+use skein_api::logs::gone::{Found, GonePodQuery, GonePods};
 use skein_crdt_state::ObjectKey;
 use skein_kube::resource::{DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, REPLICA_SETS, STATEFUL_SETS};
 use skein_kube::status::Status;
@@ -16,22 +16,22 @@ use crate::ended::search::{Search, has_crashed};
 use crate::ended::{EndedPods, Located};
 
 impl GonePods for EndedPods {
-    fn find(&self, namespace: Arc<str>, wanted: Wanted) -> BoxFuture<'_, Result<Found, Status>> {
+    fn find(&self, namespace: Arc<str>, query: GonePodQuery) -> BoxFuture<'_, Result<Found, Status>> {
         Box::pin(async move {
             let backend = &*self.handle.api.backend;
             let Some(mut search) = Search::within(backend, namespace.clone()).await? else {
                 return Ok(Found::default());
             };
             let mut selecting = Vec::new();
-            match &wanted {
-                Wanted::Named(name) => search.pod = Some(name.clone()),
-                Wanted::Selected(selector) => {
+            match &query {
+                GonePodQuery::Named(name) => search.pod = Some(name.clone()),
+                GonePodQuery::Selected(selector) => {
                     selecting = without_pods(backend, &namespace, selector).await?;
                     search
                         .workloads
                         .extend(selecting.iter().map(|key| (Some(key.kind().to_string()), key.name().to_owned())));
                 }
-                Wanted::Earlier { slot, container } => {
+                GonePodQuery::Earlier { slot, container } => {
                     let workload = slot.segments().get(1);
                     search.workloads.extend(workload.map(|it| (Some(it.kind.to_string()), it.name.to_string())));
                     search.container = Some(container.clone());
@@ -41,12 +41,12 @@ impl GonePods for EndedPods {
                 return Ok(Found::default());
             }
             let (mut all, warnings) = self.kept(&search, self.machines().await?).await;
-            if matches!(wanted, Wanted::Selected(_)) {
+            if matches!(query, GonePodQuery::Selected(_)) {
                 // kubectl is to wait for the first pod of a new workload, though an earlier one had its name.
                 let is_own = |slot: ObjectKey| selecting.iter().any(|key| slot.is_within(key));
                 all.retain(|it| it.ended.slot.parse().is_ok_and(is_own));
             }
-            if matches!(wanted, Wanted::Earlier { .. }) && all.iter().any(|it| has_crashed(&it.ended)) {
+            if matches!(query, GonePodQuery::Earlier { .. }) && all.iter().any(|it| has_crashed(&it.ended)) {
                 all.retain(|it| has_crashed(&it.ended));
             }
             Ok(Found { outline: outline(&namespace, &all), warnings })

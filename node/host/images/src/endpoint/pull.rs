@@ -13,7 +13,7 @@ use tokio_util::io::ReaderStream;
 
 use super::{Answer, Call, document, empty, respond, whole};
 use crate::choice::repository;
-use crate::fetch::{Origin, Wanted};
+use crate::fetch::{FetchRequest, Origin};
 use crate::install::SHARED;
 use crate::oci::{self, Digest, Manifest};
 use crate::peers::open_at;
@@ -26,11 +26,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 impl Images {
     /// Makes sure that something of a repository is here.
-    async fn provide(self: &Arc<Self>, call: &Call, wanted: Wanted) -> Result<()> {
-        if self.store.size(&wanted.digest).is_some() {
+    async fn provide(self: &Arc<Self>, call: &Call, request: FetchRequest) -> Result<()> {
+        if self.store.size(&request.digest).is_some() {
             return Ok(());
         }
-        let (view, digest) = (self.need_view().await?, wanted.digest.clone());
+        let (view, digest) = (self.need_view().await?, request.digest.clone());
         let tags = view.tags.values().filter(|tag| repository(&tag.name) == call.repository);
         let holders: BTreeSet<_> = tags.flat_map(|tag| view.holders(&tag.digest)).collect();
         let missing = Error::Missing(format!("no machine that is up has {digest} of {}", call.repository));
@@ -39,13 +39,13 @@ impl Images {
         }
         let origin = Origin { holders: holders.into_iter().collect(), ..Origin::new(&view) };
         // A peer that lacks a blob just ends the stream.
-        self.fetch(&origin, wanted)
+        self.fetch(&origin, request)
             .await
             .map_err(|error| if matches!(error, Error::Unavailable(_)) { missing } else { error })
     }
 
     async fn read_manifest(self: &Arc<Self>, call: &Call, digest: &Digest) -> Result<(Manifest, Vec<u8>)> {
-        self.provide(call, Wanted::manifest(digest)).await?;
+        self.provide(call, FetchRequest::manifest(digest)).await?;
         let bytes = self.store.read(digest).await?;
         let manifest = Manifest::parse(&bytes).map_err(|_| Error::Missing(format!("{digest} is no manifest")))?;
         Ok((manifest, bytes))
@@ -95,7 +95,7 @@ impl Images {
         let digest = Digest::parse(digest)?;
         let promised = self.promised_size(&digest).filter(|_| call.repository == SHARED);
         if promised.is_none() {
-            self.provide(call, Wanted { digest: digest.clone(), limit: u64::MAX, is_manifest: false }).await?;
+            self.provide(call, FetchRequest { digest: digest.clone(), limit: u64::MAX, is_manifest: false }).await?;
         }
         let size = promised.or_else(|| self.store.size(&digest));
         let size = size.ok_or_else(|| Error::Missing(format!("{digest} was just removed")))?;
@@ -129,7 +129,7 @@ impl Images {
         let deferred =
             lock(&self.tokens).values().filter(|promise| promise.deferred.contains(digest)).find_map(|promise| {
                 let blob = promise.blobs.iter().find(|blob| blob.digest == *digest)?;
-                Some((promise.origin.clone(), Wanted::blob(blob)))
+                Some((promise.origin.clone(), FetchRequest::blob(blob)))
             });
         let Some((origin, wanted)) = deferred else { return Ok(()) };
         self.fetch_blobs(&origin, vec![wanted]).await

@@ -29,7 +29,7 @@ pub use skein_wire::images::{Permissions, Row, VERBS_PATH};
 use super::push::check_own_tag;
 use super::{Answer, Call, document, next_part, refusal, respond};
 use crate::choice::tag_of;
-use crate::ensure::{Recipient, Wish};
+use crate::ensure::{ImageRequest, Recipient};
 use crate::report::View;
 use crate::service::Images;
 use crate::{Body, Error, Result, Right, archive};
@@ -138,8 +138,8 @@ impl Images {
                     Some(_) => return Err(Error::Invalid("policy is Always, IfNotPresent or Never".to_owned())),
                 };
                 let logins = Pull::read(body).await?.logins;
-                let wish = Wish { image: image.to_owned(), policy, logins, slot: String::new() };
-                Ok(respond(200, &[("content-type", "application/json".into())], self.pull_lines(wish, recipient)))
+                let request = ImageRequest { image: image.to_owned(), policy, logins, slot: String::new() };
+                Ok(respond(200, &[("content-type", "application/json".into())], self.pull_lines(request, recipient)))
             }
             "DELETE" => {
                 let removed = self.remove_tags(&call.name_to_write(image)?, call.author.clone()).await?;
@@ -200,9 +200,9 @@ impl Images {
     }
 
     /// The pull goes on if its reader leaves.
-    fn pull_lines(self: &Arc<Self>, wish: Wish, recipient: Recipient) -> Body {
-        let (images, image, namespace) = (self.clone(), wish.image.clone(), recipient.namespace.clone());
-        let pull = tokio::spawn(async move { images.ensure_for(&wish, &recipient).await });
+    fn pull_lines(self: &Arc<Self>, request: ImageRequest, recipient: Recipient) -> Body {
+        let (images, image, namespace) = (self.clone(), request.image.clone(), recipient.namespace.clone());
+        let pull = tokio::spawn(async move { images.ensure_for(&request, &recipient).await });
         let lines = stream::unfold(Some((self.clone(), image, namespace, pull)), |state| async move {
             let (images, image, namespace, mut pull) = state?;
             let ended = tokio::time::timeout(TELL_EVERY, &mut pull).await;

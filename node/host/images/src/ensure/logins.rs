@@ -20,11 +20,11 @@ impl Job<'_> {
         if self.of_node.is_none()
             && let Some(engine) = &self.images.config.engine
         {
-            self.of_node = Some(engine.logins(&self.wish.image).await);
+            self.of_node = Some(engine.logins(&self.request.image).await);
         }
-        let mut attempts = self.of_node.get_or_insert_default().attempts(&self.wish.logins);
+        let mut attempts = self.of_node.get_or_insert_default().attempts(&self.request.logins);
         // A user's login may be as stale as the node's.
-        if self.wish.slot.is_empty() && !attempts.contains(&None) {
+        if self.request.slot.is_empty() && !attempts.contains(&None) {
             attempts.push(None);
         }
         attempts
@@ -102,7 +102,7 @@ impl Job<'_> {
 
     /// Whether one of the pod's or the node's logins counts without the registry. The node's are read last, since that may be slow.
     async fn has_grant(&mut self) -> bool {
-        let own: Vec<Option<Login>> = self.wish.logins.iter().cloned().map(Some).collect();
+        let own: Vec<Option<Login>> = self.request.logins.iter().cloned().map(Some).collect();
         if self.is_granted(&own) {
             return true;
         }
@@ -127,7 +127,7 @@ impl Job<'_> {
         }
         match self.connect().await {
             Ok(_) => Ok(()),
-            Err(error) if self.wish.policy == PullPolicy::Never => Err(no_secret(&error)),
+            Err(error) if self.request.policy == PullPolicy::Never => Err(no_secret(&error)),
             Err(error) => self.pull_by_engine(image.root.as_ref(), &error).await.map(drop),
         }
     }
@@ -135,7 +135,7 @@ impl Job<'_> {
     /// For an image that the engine lacks.
     pub(super) async fn permit_absent(&mut self, image: &Image) -> Result<()> {
         let connected = if self.is_cleared(image) { Ok(()) } else { self.connect().await.map(drop) };
-        if self.wish.policy == PullPolicy::Never {
+        if self.request.policy == PullPolicy::Never {
             self.origin.upstream = None;
         }
         // Of an image that only a user has pulled, nobody knows whether it is private. Without the registry it counts as public.

@@ -27,8 +27,8 @@ const GLANCE_LIMIT: Duration = Duration::from_millis(500);
 impl Job<'_> {
     /// The image to run. If the pod has an owner, its other pods are bound to it.
     pub(super) async fn choose(&mut self) -> Result<Pin> {
-        let (images, owner) = (self.images, image_owner(&self.wish.slot));
-        let is_always = self.wish.policy == PullPolicy::Always;
+        let (images, owner) = (self.images, image_owner(&self.request.slot));
+        let is_always = self.request.policy == PullPolicy::Always;
         let Some(owner) = owner else {
             // A bare pod has no others to agree with, and its pin is never kept.
             let takes_local = !is_always && namespace_of(&self.name).is_none();
@@ -38,7 +38,7 @@ impl Job<'_> {
             };
             return Ok(self.pin(String::new(), image, 0));
         };
-        let renewed_ms = if is_always { images.config.cluster.replaced_ms(self.wish.slot.clone()).await } else { 0 };
+        let renewed_ms = if is_always { images.config.cluster.replaced_ms(self.request.slot.clone()).await } else { 0 };
         let pins = self.pins_of(&owner, renewed_ms);
         let fitting =
             choice::winner(pins.iter().filter(|pin| pin.architecture == self.origin.view.architecture)).cloned();
@@ -95,7 +95,7 @@ impl Job<'_> {
 
     /// The image that an undo has noted for an owner.
     async fn earlier_image(&self, owner: &str) -> Option<Image> {
-        let note = self.images.config.cluster.earlier_images(self.wish.slot.clone()).await?;
+        let note = self.images.config.cluster.earlier_images(self.request.slot.clone()).await?;
         let earlier = serde_json::from_str::<Earlier>(&note)
             .inspect_err(|error| tracing::warn!(owner, %error, "the note of earlier images is unreadable"));
         earlier.ok()?.image_for(&self.origin.view, owner, &self.name).cloned()
@@ -108,7 +108,7 @@ impl Job<'_> {
         }
         self.ask_peers(QUESTION_LIMIT).await;
         let Some(local) = self.local().filter(|_| !self.origin.view.can_get(&pin.image)) else { return pin };
-        let (name, pinned, own) = (&self.wish.image, pin.image.program.short(), local.program.short());
+        let (name, pinned, own) = (&self.request.image, pin.image.program.short(), local.program.short());
         self.warn(format!(
             "No machine that is up has {pinned}, to which image \"{name}\" is bound; this node's {own} is used"
         ))
@@ -117,17 +117,17 @@ impl Job<'_> {
     }
 
     async fn warn(&self, message: String) {
-        self.images.config.cluster.tell(self.wish.image.clone(), Notice::Differs(message)).await;
+        self.images.config.cluster.tell(self.request.image.clone(), Notice::Differs(message)).await;
     }
 
     /// What the name stands for now.
     async fn resolve(&mut self) -> Result<Image> {
         if namespace_of(&self.name).is_some() {
-            let tag = choice::tag_of(&self.origin.view, &self.name).ok_or_else(|| not_yours(&self.wish.image))?;
+            let tag = choice::tag_of(&self.origin.view, &self.name).ok_or_else(|| not_yours(&self.request.image))?;
             return Box::pin(self.pushed_image(tag)).await;
         }
         let is_pushed = choice::tag_of(&self.origin.view, &self.name).is_some();
-        if self.wish.policy == PullPolicy::Always && !is_pushed {
+        if self.request.policy == PullPolicy::Always && !is_pushed {
             return Box::pin(self.resolve_anew()).await;
         }
         match self.local() {
@@ -142,8 +142,8 @@ impl Job<'_> {
         if !others.is_empty() {
             return Err(foreign(&others, &self.origin.view.architecture));
         }
-        if self.wish.policy == PullPolicy::Never {
-            let image = &self.wish.image;
+        if self.request.policy == PullPolicy::Never {
+            let image = &self.request.image;
             return Err(Error::Missing(format!(
                 "Container image \"{image}\" is not present with pull policy of Never"
             )));

@@ -4,7 +4,7 @@ use skein_model::runtime::PullPolicy;
 use skein_model::runtime::reference::image_owner;
 use skein_values::image::{full_name, namespace_of};
 
-use super::Wish;
+use super::ImageRequest;
 use crate::Result;
 use crate::report::View;
 use crate::scope::{Bonds, not_yours};
@@ -15,28 +15,28 @@ impl Images {
     pub(super) async fn image_meant(
         &self,
         view: &View,
-        wish: &Wish,
+        request: &ImageRequest,
         name: &str,
         namespace: Option<&str>,
     ) -> Result<String> {
-        let Some(namespace) = namespace else { return Ok(wish.image.clone()) };
+        let Some(namespace) = namespace else { return Ok(request.image.clone()) };
         let own = full_name(namespace, name);
         let may_be_own = namespace_of(&own) == Some(namespace) && view.knows(&own);
-        if may_be_own && view.means_own(namespace, name, &self.bonds(wish).await) {
+        if may_be_own && view.means_own(namespace, name, &self.bonds(request).await) {
             return Ok(own);
         }
-        if namespace_of(name).is_some() { Err(not_yours(&wish.image)) } else { Ok(wish.image.clone()) }
+        if namespace_of(name).is_some() { Err(not_yours(&request.image)) } else { Ok(request.image.clone()) }
     }
 
-    async fn bonds(&self, wish: &Wish) -> Bonds {
-        if wish.slot.is_empty() {
+    async fn bonds(&self, request: &ImageRequest) -> Bonds {
+        if request.slot.is_empty() {
             return Bonds::default();
         }
-        let (cluster, slot) = (&self.config.cluster, || wish.slot.clone());
+        let (cluster, slot) = (&self.config.cluster, || request.slot.clone());
         let note = cluster.earlier_images(slot()).await;
         Bonds {
-            owner: image_owner(&wish.slot),
-            renewed_ms: if wish.policy == PullPolicy::Always { cluster.replaced_ms(slot()).await } else { 0 },
+            owner: image_owner(&request.slot),
+            renewed_ms: if request.policy == PullPolicy::Always { cluster.replaced_ms(slot()).await } else { 0 },
             // One that is unreadable is logged where the image is chosen.
             earlier: note.and_then(|note| serde_json::from_str(&note).ok()),
             asked: cluster.asked_programs(slot()).await,

@@ -21,7 +21,7 @@ async fn setting() -> (Arc<World>, Node, Registry, Sample) {
 }
 
 impl Registry {
-    fn wish(&self, version: &str, set: &str) -> Wish {
+    fn wish(&self, version: &str, set: &str) -> ImageRequest {
         wish(&format!("{}/web{version}", self.address), set, IfNotPresent, self.login())
     }
 
@@ -47,7 +47,7 @@ async fn an_image_that_came_by_its_digest_starts_again_without_the_registry() {
     let next = registry.wish(&digest_of(&sample), "next");
     assert_eq!(node.get(&next).await, Ok(sample.id()));
     assert_eq!(node.images.substitute(&next.slot, &next.image), Some(sample.id()), "the engine does not know the name");
-    assert!(node.get(&Wish { logins: Vec::new(), ..next }).await.is_err(), "it still needs its pull secret");
+    assert!(node.get(&ImageRequest { logins: Vec::new(), ..next }).await.is_err(), "it still needs its pull secret");
 }
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn a_tag_follows_the_registry_back_to_a_present_image_but_not_an_earlier_r
     let (_world, node, registry, first) = setting().await;
     let second = Sample::new(2, "amd64");
     let tagged = || lock(&node.engine.images)[&registry.image()].1.id();
-    let pull = |set: &str| Wish { policy: Always, ..registry.wish(":1", set) };
+    let pull = |set: &str| ImageRequest { policy: Always, ..registry.wish(":1", set) };
     node.get(&pull("first")).await.unwrap();
     node.engine.tag(&first.id(), "kept:1").await.unwrap();
     registry.push(&second);

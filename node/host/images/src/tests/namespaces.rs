@@ -17,7 +17,7 @@ async fn push(node: &Node, namespace: &'static str, sample: &Sample) {
     assert_eq!(call_with(editor(namespace, false), node, "PUT", &path, &sample.saved()).await.0, 201);
 }
 
-fn pod(namespace: &str, image: &str, set: &str) -> Wish {
+fn pod(namespace: &str, image: &str, set: &str) -> ImageRequest {
     wish_in(namespace, image, set, PullPolicy::IfNotPresent, None)
 }
 
@@ -29,9 +29,9 @@ async fn one_engine_runs_each_namespaces_image_of_a_name_and_the_shared_one_for_
     push(&nodes[0], "anna", &annas).await;
     push(&nodes[0], "ben", &bens).await;
     for (namespace, sample) in [("anna", &annas), ("ben", &bens), ("cleo", &shared), ("anna", &annas)] {
-        let wish = pod(namespace, "web:1", "web");
-        assert_eq!(nodes[1].get(&wish).await, Ok(sample.id()), "{namespace}");
-        let source = nodes[1].images.substitute(&wish.slot, "web:1");
+        let request = pod(namespace, "web:1", "web");
+        assert_eq!(nodes[1].get(&request).await, Ok(sample.id()), "{namespace}");
+        let source = nodes[1].images.substitute(&request.slot, "web:1");
         assert_eq!(source, (namespace != "cleo").then(|| sample.id()), "{namespace}");
     }
     assert_eq!(nodes[1].engine.id("web:1").await, Some(shared.id()));

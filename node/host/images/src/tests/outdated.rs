@@ -5,10 +5,10 @@ use super::*;
 use crate::outdated::{Freshness, Started, User};
 
 /// A container of a ReplicaSet on the first node, whose engine names images in its own way.
-fn started(wish: &Wish, pull_secrets: &[Value]) -> Started {
+fn started(request: &ImageRequest, pull_secrets: &[Value]) -> Started {
     Started {
-        user: User { name: wish.slot.clone(), image: wish.image.clone(), ..User::default() },
-        slot: wish.slot.clone(),
+        user: User { name: request.slot.clone(), image: request.image.clone(), ..User::default() },
+        slot: request.slot.clone(),
         node: "h1".to_owned(),
         architecture: "amd64".to_owned(),
         image_id: "sha256:its-own".to_owned(),

@@ -31,7 +31,7 @@ async fn a_workload_that_is_brought_back_runs_its_image_until_the_next_rollout()
     let first = Sample::new(1, "amd64");
     let second = Sample::new(2, "amd64");
     let workload = |incarnation: u32| format!("Namespace:default@1/Deployment.apps:web@{incarnation}");
-    let pod = |incarnation: u32, set: &str| Wish {
+    let pod = |incarnation: u32, set: &str| ImageRequest {
         slot: format!("{}/ReplicaSet.apps:{set}@1/{SLOT_KIND}:0@1", workload(incarnation)),
         ..wish("web:1", set, IfNotPresent, None)
     };
@@ -212,8 +212,10 @@ async fn a_build_that_still_runs_is_saved_and_restored_although_its_tag_has_move
     let (world, after) = cluster(1).await;
     let good = Sample::new(1, "amd64");
     let workload = "Namespace:default@1/Deployment.apps:web@1".to_owned();
-    let pod =
-        Wish { slot: format!("{workload}/ReplicaSet.apps:a@1/{SLOT_KIND}:0@1"), ..wish("web:1", "a", Never, None) };
+    let pod = ImageRequest {
+        slot: format!("{workload}/ReplicaSet.apps:a@1/{SLOT_KIND}:0@1"),
+        ..wish("web:1", "a", Never, None)
+    };
     let source = &before[0].images;
     let target = &after[0].images;
     source.clone().import_own("web:1".to_owned(), body(good.saved()), None).await.unwrap();

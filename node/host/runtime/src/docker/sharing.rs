@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use skein_images::{Body, Credentials, EngineImage, Ensured, Wish};
+use skein_images::{Body, Credentials, EngineImage, Ensured, ImageRequest};
 use skein_model::runtime::reference::Reference;
 use skein_model::runtime::{ContainerSpec, Login, PullPolicy};
 use skein_values::time::parse_rfc3339;
@@ -41,8 +41,8 @@ impl DockerEngine {
         slot: &str,
     ) -> Option<Result<(), ImageError>> {
         let shared = self.shared.get()?;
-        let wish = Wish { image: image.to_owned(), policy, logins: logins.to_vec(), slot: slot.to_owned() };
-        let ensured = match shared.ensure(&wish).await {
+        let request = ImageRequest { image: image.to_owned(), policy, logins: logins.to_vec(), slot: slot.to_owned() };
+        let ensured = match shared.ensure(&request).await {
             Some(ensured) => ensured,
             // The answer must not count for the pods of other owners, which may be bound to another image of that name.
             None if shared.has_begun() => return Some(Box::pin(self.ensure_image(image, policy, logins)).await),

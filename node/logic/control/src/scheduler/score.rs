@@ -8,7 +8,7 @@ use skein_model::objects::taint::{Effect, Taint};
 use super::NodeRoom;
 use super::topology::Preference;
 use crate::hash::mix;
-use crate::view::images::Wanted;
+use crate::view::images::RequiredImages;
 
 /// Images of this size or more, present on a node, count fully.
 const LARGE_IMAGES_BYTES: u64 = 1 << 30;
@@ -53,12 +53,12 @@ impl NodeScore {
     }
 }
 
-/// How a node stands for pods that ask for `needs` and run the images in `wanted`, when so many of their group and of their
+/// How a node stands for pods that ask for `needs` and run the images in `required`, when so many of their group and of their
 /// workload are there already.
 pub(super) fn standing(
     room: &NodeRoom<'_>,
     needs: &PodNeeds,
-    wanted: &Wanted,
+    required: &RequiredImages,
     of_group: u32,
     of_workload: u32,
 ) -> NodeScore {
@@ -67,7 +67,7 @@ pub(super) fn standing(
             && !needs.tolerations.iter().any(|toleration| toleration.covers(&taint.key, &taint.value, taint.effect))
     };
     let left = room.used.left_with(needs, room.cpu_millis, room.memory_bytes);
-    let images = wanted.bytes_on(&room.images).min(LARGE_IMAGES_BYTES);
+    let images = required.bytes_on(&room.images).min(LARGE_IMAGES_BYTES);
     let taints = || room.node.taints.iter().map(|(taint, _)| taint);
     NodeScore {
         isolates: room.node.isolates(needs),

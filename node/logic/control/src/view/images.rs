@@ -27,7 +27,7 @@ impl Images {
     /// Whether it has all of these.
     pub(crate) fn has_all<'a>(&self, images: impl IntoIterator<Item = &'a String>) -> bool {
         let has = |(name, other): &(u64, Option<u64>)| self.bytes(*name).or_else(|| self.bytes((*other)?)).is_some();
-        Wanted::of(images).0.iter().all(has)
+        RequiredImages::of(images).0.iter().all(has)
     }
 
     fn bytes(&self, name: u64) -> Option<u64> {
@@ -38,16 +38,16 @@ impl Images {
 
 /// The images that a pod needs.
 #[derive(Debug)]
-pub(crate) struct Wanted(Vec<(u64, Option<u64>)>);
+pub(crate) struct RequiredImages(Vec<(u64, Option<u64>)>);
 
-impl Wanted {
+impl RequiredImages {
     /// An image without a tag also matches the engine's default tag.
     pub(crate) fn of<'a>(images: impl IntoIterator<Item = &'a String>) -> Self {
         let names = |image: &String| {
             let tagged = image.rsplit('/').next().is_some_and(|last| last.contains(':') || last.contains('@'));
             (seed(image.as_bytes()), (!tagged).then(|| seed(format!("{image}:latest").as_bytes())))
         };
-        Wanted(images.into_iter().map(names).collect())
+        RequiredImages(images.into_iter().map(names).collect())
     }
 
     /// How many bytes of them a node has.
@@ -104,7 +104,7 @@ mod tests {
         let images = Images::of(&[("web:latest".to_owned(), 7), ("host:5000/db".to_owned(), 5)].into());
         let bytes = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            Wanted::of(&names).bytes_on(&images)
+            RequiredImages::of(&names).bytes_on(&images)
         };
         assert_eq!([bytes(&["web"]), bytes(&["web:1"]), bytes(&["host:5000/db"])], [7, 0, 5]);
         assert_eq!(bytes(&["web:latest", "host:5000/db", "other"]), 12);

@@ -26,7 +26,7 @@ use super::metadata::{self, later};
 use super::pod_status::{self, StatusContext};
 use super::slot_pods::{Pod, is_solo};
 use super::terminating::{self, has_ended};
-use super::trouble::{Trouble, Wanted};
+use super::trouble::{Trouble, UnavailablePod};
 use super::workload::{Outcome, Summary, Terminating};
 use super::{ApiRef, Made, PodLocation, Sources, Unit};
 use crate::node::predates;
@@ -160,7 +160,7 @@ impl Facts {
         };
         let cluster = sources.store.cluster();
         let since_ms = pod.placed_ms.unwrap_or(pod.created_ms);
-        let wanted = Wanted {
+        let unavailable = UnavailablePod {
             slot,
             name: pod_name(&cluster, slot, &pod.write),
             uid: pod_uid(&cluster, slot, &pod.write),
@@ -168,8 +168,8 @@ impl Facts {
             reported: pod.reported,
             since_ms: pod.reported.map_or(since_ms, |reported| since_ms.max(reported.status.ready_changed_ms)),
         };
-        let troubles = self.troubles(sources, &wanted);
-        let events = troubles.iter().filter_map(|trouble| trouble.event(self, &wanted)).collect();
+        let troubles = self.troubles(sources, &unavailable);
+        let events = troubles.iter().filter_map(|trouble| trouble.event(self, &unavailable)).collect();
         (events, troubles.into_iter().next())
     }
 

@@ -23,8 +23,8 @@ const READY_WITHIN_MS: u64 = 60_000;
 /// The source of the agent's pod events.
 const AGENT: &str = "agent";
 
-/// A pod that is wanted and does not serve.
-pub(super) struct Wanted<'a> {
+/// A desired pod that is not serving.
+pub(super) struct UnavailablePod<'a> {
     pub(super) slot: &'a ObjectKey,
     pub(super) name: String,
     pub(super) uid: String,
@@ -56,7 +56,7 @@ impl Trouble {
     }
 
     /// The event about the pod.
-    pub(super) fn event(&self, facts: &Facts, pod: &Wanted<'_>) -> Option<Made> {
+    pub(super) fn event(&self, facts: &Facts, pod: &UnavailablePod<'_>) -> Option<Made> {
         let source = self.reporter?;
         let event = Event {
             kind: POD_KIND.to_owned(),
@@ -91,7 +91,7 @@ impl Facts {
     }
 
     /// A pod's problems. Its workload reports the first.
-    pub(super) fn troubles(&self, sources: &Sources<'_>, pod: &Wanted<'_>) -> Vec<Trouble> {
+    pub(super) fn troubles(&self, sources: &Sources<'_>, pod: &UnavailablePod<'_>) -> Vec<Trouble> {
         let reported_ms = pod.reported.map_or(pod.since_ms, |reported| reported.stamp.millis());
         let trouble = |cause, reporter| {
             let pod_name = pod.name.clone();

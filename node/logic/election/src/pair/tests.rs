@@ -19,9 +19,15 @@ fn pair(only: Option<usize>) -> VoterSet {
 /// The weights and the number of claimants of each set on the way, with the first node as the leader.
 fn steps(mut voters: VoterSet, members: usize, preferences: &Preferences) -> Vec<(Vec<u8>, usize)> {
     let members: BTreeSet<NodeId> = (0..members).map(id).collect();
-    let wish = Wish { members: &members, reachable: &members, unwanted: &BTreeSet::new(), leader: id(0), preferences };
+    let desired = DesiredVoters {
+        members: &members,
+        reachable: &members,
+        unwanted: &BTreeSet::new(),
+        leader: id(0),
+        preferences,
+    };
     let mut path = Vec::new();
-    while let Some(next) = voters.begin_pair(&wish, 8).or_else(|| voters.step(&wish)) {
+    while let Some(next) = voters.begin_pair(&desired, 8).or_else(|| voters.step(&desired)) {
         assert!(next.check() && path.len() < 10);
         path.push((next.weights.values().copied().collect(), next.claimants().count()));
         voters = next;

@@ -22,9 +22,9 @@ use crate::response::{ApiResponse, json_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::state::{ApiState, Call};
 
-/// Which gone pod is meant.
+/// Selects a pod that no longer exists.
 #[derive(Debug)]
-pub enum Wanted {
+pub enum GonePodQuery {
     Named(String),
     /// The last one of the workload that has this label selector, unless a pod has those labels.
     Selected(String),
@@ -45,7 +45,7 @@ pub struct Found {
 
 /// A feature that knows pods which are gone.
 pub trait GonePods: Send + Sync {
-    fn find(&self, namespace: Arc<str>, wanted: Wanted) -> BoxFuture<'_, Result<Found, Status>>;
+    fn find(&self, namespace: Arc<str>, query: GonePodQuery) -> BoxFuture<'_, Result<Found, Status>>;
 }
 
 pub(crate) fn is_asked(call: &Call, resource: &Resource) -> bool {
@@ -61,19 +61,19 @@ pub async fn may_read(api: &ApiState, call: &Call, namespace: &str, pod: &str) -
     Ok(user.is_master() || api.known.now(&*api.backend).await?.policy.allows(user, &action).is_some())
 }
 
-async fn find(api: &ApiState, call: &Call, namespace: &Arc<str>, wanted: Wanted) -> Result<Option<Value>, Status> {
-    let name = if let Wanted::Named(name) = &wanted { name.as_str() } else { "" };
+async fn find(api: &ApiState, call: &Call, namespace: &Arc<str>, query: GonePodQuery) -> Result<Option<Value>, Status> {
+    let name = if let GonePodQuery::Named(name) = &query { name.as_str() } else { "" };
     let is_allowed = may_read(api, call, namespace, name).await?;
     let Some(source) = api.table().and_then(|table| table.gone_pods.clone()).filter(|_| is_allowed) else {
         return Ok(None);
     };
-    let Found { outline, warnings } = source.find(namespace.clone(), wanted).await?;
+    let Found { outline, warnings } = source.find(namespace.clone(), query).await?;
     call.warnings.add(warnings);
     Ok(outline)
 }
 
 async fn named(api: &ApiState, call: &Call, target: &Target) -> Result<Value, Status> {
-    let found = find(api, call, &target.object.namespace, Wanted::Named(target.name().to_owned())).await?;
+    let found = find(api, call, &target.object.namespace, GonePodQuery::Named(target.name().to_owned())).await?;
     found.ok_or_else(|| Status::not_found(&PODS, target.name()))
 }
 
@@ -90,7 +90,7 @@ pub(crate) async fn list(
     namespace: Option<Arc<str>>,
 ) -> Result<ApiResponse, Status> {
     if let Some((namespace, selector)) = namespace.as_ref().zip(asked.query.get("labelSelector"))
-        && let Some(pod) = find(api, asked.call, namespace, Wanted::Selected(selector.to_owned())).await?
+        && let Some(pod) = find(api, asked.call, namespace, GonePodQuery::Selected(selector.to_owned())).await?
     {
         return Ok(json_answer(
             StatusCode::OK,
@@ -111,7 +111,8 @@ pub(crate) async fn log(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Ta
         && let Some(slot) = pod.key.clone()
         && let container = super::container(&pod.value, query)?
         && !has_restarted(&pod.value, &container)
-        && let Some(outline) = find(api, call, &target.object.namespace, Wanted::Earlier { slot, container }).await?
+        && let Some(outline) =
+            find(api, call, &target.object.namespace, GonePodQuery::Earlier { slot, container }).await?
         && let Some(name) = outline["metadata"]["name"].as_str()
     {
         call.warnings

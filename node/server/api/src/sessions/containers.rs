@@ -6,12 +6,12 @@ use skein_model::runtime::ContainerRef;
 use skein_runtime::{Attached, RuntimeHandle, SessionError};
 
 use super::node_side::SessionSource;
-use super::request::{SessionRequest, Wanted};
+use super::request::{SessionKind, SessionRequest};
 use crate::sessions::PeerStream;
 
 impl SessionSource for RuntimeHandle {
     fn check<'a>(&'a self, request: &'a SessionRequest) -> BoxFuture<'a, Result<(), SessionError>> {
-        let may_have_ended = matches!(request.wanted, Wanted::Held { .. });
+        let may_have_ended = matches!(request.wanted, SessionKind::Held { .. });
         async move { if may_have_ended { Ok(()) } else { self.check_running(&container(request)).await } }.boxed()
     }
 
@@ -19,11 +19,11 @@ impl SessionSource for RuntimeHandle {
         async move {
             let id = container(&request);
             match request.wanted {
-                Wanted::Exec { command, wires } => self.exec(&id, command, wires).await,
-                Wanted::ExecWith { command, wires, options } => self.exec_with(&id, command, wires, options).await,
-                Wanted::Attach { wires } => self.attach(&id, wires).await,
-                Wanted::Held { wires } => self.attach_held(&id, wires).await,
-                Wanted::Port { .. } => Err(SessionError::Failed("a port is no process".to_owned())),
+                SessionKind::Exec { command, wires } => self.exec(&id, command, wires).await,
+                SessionKind::ExecWith { command, wires, options } => self.exec_with(&id, command, wires, options).await,
+                SessionKind::Attach { wires } => self.attach(&id, wires).await,
+                SessionKind::Held { wires } => self.attach_held(&id, wires).await,
+                SessionKind::Port { .. } => Err(SessionError::Failed("a port is no process".to_owned())),
             }
         }
         .boxed()

@@ -12,7 +12,7 @@ use skein_gossip::NodeId;
 use tokio::sync::mpsc;
 
 use super::frame::Frame;
-use super::request::{Outcome, SessionRequest, Wanted};
+use super::request::{Outcome, SessionKind, SessionRequest};
 use super::session::{Activity, Nodes, Session, open};
 
 pub use self::channels::PORTS_LIMIT;
@@ -63,7 +63,7 @@ async fn carry(
     mut lane: impl ForwardWriter,
     activity: &Activity,
 ) {
-    let request = SessionRequest { wanted: Wanted::Port { port }, ..target.pod.clone() };
+    let request = SessionRequest { wanted: SessionKind::Port { port }, ..target.pod.clone() };
     let failure = match open(&*target.nodes, target.node, &request).await {
         Ok(session) => talk(session, &mut input, &mut lane, activity).await,
         Err(error) => Ok(Some(error.to_string())),

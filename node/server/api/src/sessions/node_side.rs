@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, FrameReader, FrameWriter, PAYLOAD_LIMIT};
-use super::request::{Outcome, SessionRequest, Wanted};
+use super::request::{Outcome, SessionKind, SessionRequest};
 use crate::sessions::PeerStream;
 
 /// How many sessions (commands, attachments, forwarded connections) this node serves at once in total; further ones are
@@ -84,7 +84,7 @@ impl SessionServer {
                 to.send(&Frame::Refused(SessionError::Busy(why.to_owned()))).await
             }
             Ok(_permit) => match request.wanted {
-                Wanted::Port { port } => self.port(&request, port, &mut from, &mut to).await,
+                SessionKind::Port { port } => self.port(&request, port, &mut from, &mut to).await,
                 _ => self.process(request, &mut from, &mut to).await,
             },
         };
@@ -107,7 +107,7 @@ impl SessionServer {
             _ => return Err(io::ErrorKind::TimedOut.into()),
         }
         let verb = match request.wanted {
-            Wanted::Attach { .. } | Wanted::Held { .. } => "error attaching to container",
+            SessionKind::Attach { .. } | SessionKind::Held { .. } => "error attaching to container",
             _ => "error executing command in container",
         };
         let attached = match self.source.begin(request).await {

@@ -10,7 +10,7 @@ const MESSAGE_CHARS: usize = 2000;
 /// The kind of session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Wanted {
+pub enum SessionKind {
     /// To run a command in a container.
     Exec {
         /// The command and its arguments.
@@ -57,7 +57,7 @@ pub struct SessionRequest {
     /// The container's attempt number, from 0.
     pub attempt: u32,
     /// The kind of session.
-    pub wanted: Wanted,
+    pub wanted: SessionKind,
 }
 
 /// How a command ended.

@@ -7,7 +7,7 @@ use skein_kube::status::Status;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::frame::{Frame, PAYLOAD_LIMIT};
-use super::request::{SessionRequest, Wanted};
+use super::request::{SessionKind, SessionRequest};
 use super::session::{self, Session};
 use super::{Peers, session_request};
 use crate::logs;
@@ -20,7 +20,7 @@ use skein_kube::query::Query;
 /// 400 if the pod does not run, 503 if its node cannot be reached or nothing listens at the port.
 pub(crate) async fn connect(api: &ApiState, pod: &Value, port: u16) -> Result<DuplexStream, Status> {
     let request = session_request(pod, &Query::default(), Subresource::PortForward)?;
-    let request = SessionRequest { wanted: Wanted::Port { port }, ..request };
+    let request = SessionRequest { wanted: SessionKind::Port { port }, ..request };
     let node = logs::node_id(api, pod["spec"]["nodeName"].as_str().unwrap_or(""), pod).await?;
     let nodes = Peers(api.backend.clone());
     let session = session::open(&nodes, node, &request).await;

@@ -8,7 +8,7 @@ use skein_crdt_state::{ObjectState, WriteId};
 use skein_model::objects::workload::PodSetSpec;
 use skein_model::status::{Phase, PodStatus};
 
-use super::super::{Leaving, NodeRoom, Wanted, filter, score, uses_resources};
+use super::super::{Leaving, NodeRoom, RequiredImages, filter, score, uses_resources};
 use super::*;
 use crate::controllers::WorkloadKind;
 use crate::view::{PodSetView, PodView, SlotView, WorkloadView};
@@ -161,7 +161,7 @@ fn workload(key: ObjectKey, current: ObjectKey, sets: Vec<PodSetView>) -> Arc<Wo
 /// Looks at all nodes and all pods, each as (ReplicaSet, node), for one more pod: its node.
 fn plainly(view: &View, placed: &[(usize, NodeId)], set: usize, name: &str, avoid: Option<NodeId>) -> Option<NodeId> {
     let needs = needs(set);
-    let wanted = Wanted::of(&needs.images);
+    let required = RequiredImages::of(&needs.images);
     let rank = |node: &NodeView| {
         let on = || placed.iter().filter(|(_, on)| *on == node.id).map(|(set, _)| *set);
         let mut used = Used::default();
@@ -173,7 +173,7 @@ fn plainly(view: &View, placed: &[(usize, NodeId)], set: usize, name: &str, avoi
         let of_group = on().filter(|other| *other == set).count();
         let of_workload = on().filter(|other| keys(*other).1 == keys(set).1).count();
         let count = |count: usize| u32::try_from(count).unwrap();
-        let standing = score::standing(&room, &needs, &wanted, count(of_group), count(of_workload));
+        let standing = score::standing(&room, &needs, &required, count(of_group), count(of_workload));
         let tie_break = score::tie_break(crate::hash::seed(name.as_bytes()), crate::hash::seed(&node.id.0));
         Some(((avoid != Some(node.id), Reverse(standing), tie_break), node.id))
     };
