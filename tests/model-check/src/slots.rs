@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use skein_agent::SlotFacts;
+use skein_agent::SlotInputs;
 use skein_agent::verdict::{LocalPod, decide};
 use skein_crdt_state::{ClusterId, Hlc, Kind, ObjectKey, WriteId};
 use skein_gossip::NodeId;
@@ -386,10 +386,10 @@ impl Slots {
     /// The pod that a node takes for the one that is wanted: where it runs and the write that placed it.
     fn wanted(&self, state: &State, node: usize) -> Option<(usize, usize)> {
         let case = case(state, node);
-        let facts = self.facts(&case);
+        let inputs = self.facts(&case);
         let own = self.bids(&case, case.node.bids).into_iter().map(|bid| (node_id(node), bid));
-        let bids: Vec<(NodeId, Bid)> = facts.bids.iter().cloned().chain(own).collect();
-        let won = winner(&facts.values, &bids)?;
+        let bids: Vec<(NodeId, Bid)> = inputs.bids.iter().cloned().chain(own).collect();
+        let won = winner(&inputs.values, &bids)?;
         Some((won.node.0[0].into(), won.write.0[0].into()))
     }
 
@@ -420,16 +420,16 @@ impl Slots {
     }
 
     fn decide(&self, case: &Case) -> Verdict {
-        let facts = self.facts(case);
+        let inputs = self.facts(case);
         let is_there = |write: &usize| case.node.pods[*write] != Pod::None;
         let ours: Vec<LocalPod> = (0..MAX_WRITES).filter(is_there).map(|write| self.ours(case, write)).collect();
         let before = self.bids(case, case.node.bids);
-        let verdict = decide(&node_id(case.me), &CLUSTER, Some(&facts), &ours, &before);
+        let verdict = decide(&node_id(case.me), &CLUSTER, Some(&inputs), &ours, &before);
         let mut stop = mask((0..MAX_WRITES).filter(|write| verdict.stop.contains(&self.uids[*write])));
         if self.weaker == Some(Weaker::StopsAtOnce) {
             let own = verdict.bids.iter().map(|bid| (node_id(case.me), bid.clone()));
-            let bids: Vec<(NodeId, Bid)> = facts.bids.iter().cloned().chain(own).collect();
-            let won = winner(&facts.values, &bids).filter(|won| won.node == node_id(case.me));
+            let bids: Vec<(NodeId, Bid)> = inputs.bids.iter().cloned().chain(own).collect();
+            let won = winner(&inputs.values, &bids).filter(|won| won.node == node_id(case.me));
             let stays = |write: &usize| won.is_some_and(|won| won.write == write_id(*write));
             stop |= mask((0..MAX_WRITES).filter(is_there).filter(|write| !stays(write)));
         }
@@ -440,7 +440,7 @@ impl Slots {
         }
     }
 
-    fn facts(&self, case: &Case) -> SlotFacts {
+    fn facts(&self, case: &Case) -> SlotInputs {
         let values = (0..MAX_WRITES).filter_map(|n| {
             let write = case.writes[n]?;
             let displaces = write.displaces.filter(|_| self.weaker != Some(Weaker::GreatestStamp));
@@ -454,7 +454,7 @@ impl Slots {
             let bids = self.bids(case, case.node.heard[n].bids);
             bids.into_iter().map(move |bid| (node_id(n), bid))
         });
-        SlotFacts {
+        SlotInputs {
             sources: Default::default(),
             added: Default::default(),
             gates_passed: Default::default(),

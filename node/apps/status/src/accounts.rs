@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::words::{list, text};
-use super::{About, Facts, Level, Machine, Trouble};
+use super::{About, Level, Machine, StatusInputs, Trouble};
 
 /// An account whose conditional writes need a majority.
 #[derive(Debug, Clone)]
@@ -14,13 +14,13 @@ pub struct StrictAccount {
     pub has_strict_reads: bool,
 }
 
-pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
-    facts.strict_accounts.iter().filter_map(|account| trouble(facts, machines, account)).collect()
+pub(super) fn troubles(inputs: &StatusInputs, machines: &[Machine]) -> Vec<Trouble> {
+    inputs.strict_accounts.iter().filter_map(|account| trouble(inputs, machines, account)).collect()
 }
 
-fn trouble(facts: &Facts, machines: &[Machine], account: &StrictAccount) -> Option<Trouble> {
+fn trouble(inputs: &StatusInputs, machines: &[Machine], account: &StrictAccount) -> Option<Trouble> {
     let about = &account.about;
-    let pods = facts.of_kind("Pod").filter(|(pod, value)| {
+    let pods = inputs.of_kind("Pod").filter(|(pod, value)| {
         pod.namespace == about.namespace && text(&value["spec"]["serviceAccountName"]) == about.name
     });
     let hosts: BTreeSet<&str> = pods.map(|(_, pod)| text(&pod["spec"]["nodeName"])).collect();
@@ -36,8 +36,12 @@ fn trouble(facts: &Facts, machines: &[Machine], account: &StrictAccount) -> Opti
         command: about.command("skein why", &format!("serviceaccount/{}", about.name)),
         ..about.trouble(level, &format!("is refused on {place}"))
     };
-    if facts.lacks_majority {
-        return Some(refused(Level::Error, &facts.machine, "Bring machines back, until more than half are connected."));
+    if inputs.lacks_majority {
+        return Some(refused(
+            Level::Error,
+            &inputs.machine,
+            "Bring machines back, until more than half are connected.",
+        ));
     }
     if !away.is_empty() {
         return Some(refused(Level::Warning, &list(&away), "Its other pods are served, and this ends with the cut."));

@@ -4,7 +4,7 @@ use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 
 use super::words::text;
-use super::{Facts, Level, Trouble};
+use super::{Level, StatusInputs, Trouble};
 
 /// A workload or a pod, and what is wrong with its admission.
 #[derive(Debug, Clone)]
@@ -17,8 +17,8 @@ pub struct Unadmitted {
     pub is_merged: bool,
 }
 
-pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
-    facts.unadmitted.iter().map(|Unadmitted { about, refusal, is_merged }| {
+pub(super) fn troubles(inputs: &StatusInputs) -> impl Iterator<Item = Trouble> {
+    inputs.unadmitted.iter().map(|Unadmitted { about, refusal, is_merged }| {
         let why = refusal.as_ref().map_or_else(String::new, |why| format!(" {why}"));
         let name = format!("{}/{}", about.kind.to_lowercase(), about.name);
         let (level, title, detail, advice) = if *is_merged {
@@ -49,23 +49,23 @@ pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
 }
 
 /// The webhooks that refuse writes, because their Service has no ready pod.
-pub(super) fn dead_webhooks(facts: &Facts) -> impl Iterator<Item = Trouble> {
+pub(super) fn dead_webhooks(inputs: &StatusInputs) -> impl Iterator<Item = Trouble> {
     /// A chart creates a webhook together with its pods.
     const NEW_MS: u64 = 60_000;
-    let all = facts.of_kind("MutatingWebhookConfiguration").chain(facts.of_kind("ValidatingWebhookConfiguration"));
+    let all = inputs.of_kind("MutatingWebhookConfiguration").chain(inputs.of_kind("ValidatingWebhookConfiguration"));
     all.filter_map(|(about, object)| {
         parse_rfc3339(text(&object["metadata"]["creationTimestamp"]))
-            .filter(|born_ms| born_ms + NEW_MS <= facts.now_ms)?;
+            .filter(|born_ms| born_ms + NEW_MS <= inputs.now_ms)?;
         let needed = elements(&object["webhooks"]).filter(|webhook| webhook["failurePolicy"] != "Ignore");
         let services = needed.map(|webhook| &webhook["clientConfig"]["service"]).filter(|service| service.is_object());
         let mut names =
             services.map(|service| (text(&service["namespace"]).to_owned(), text(&service["name"]).to_owned()));
         let is_external = |(namespace, name): &(String, String)| {
-            facts.of_kind("Service").any(|(it, service)| {
+            inputs.of_kind("Service").any(|(it, service)| {
                 (&it.namespace, &it.name) == (namespace, name) && service["spec"]["type"] == "ExternalName"
             })
         };
-        let (namespace, name) = names.find(|name| !facts.with_ready_endpoints.contains(name) && !is_external(name))?;
+        let (namespace, name) = names.find(|name| !inputs.with_ready_endpoints.contains(name) && !is_external(name))?;
         Some(Trouble {
             id: format!("webhook {}", about.path),
             detail: format!(

@@ -3,16 +3,16 @@
 use skein_values::size;
 
 use super::machines::about;
-use super::{Facts, Fill, Level, Machine, Trouble};
+use super::{Fill, Level, Machine, StatusInputs, Trouble};
 
 /// Lists Helm's records, which are the usual cause.
 const LIST_RELEASES: &str = "kubectl get secrets --all-namespaces --selector owner=helm";
 
-pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
+pub(super) fn troubles(inputs: &StatusInputs, machines: &[Machine]) -> Vec<Trouble> {
     // All have the same state, so the one with the lowest limit speaks for them.
-    let states = facts.checkups.iter().filter_map(|(name, checkup)| Some((name, checkup.state?)));
+    let states = inputs.checkups.iter().filter_map(|(name, checkup)| Some((name, checkup.state?)));
     let state = states.min_by_key(|(_, fill)| fill.bytes).map(|(name, fill)| of_state(name, fill));
-    let memory = |machine: &Machine| Some(of_memory(machine, facts.checkups.get(&machine.name)?.memory?));
+    let memory = |machine: &Machine| Some(of_memory(machine, inputs.checkups.get(&machine.name)?.memory?));
     state.into_iter().chain(machines.iter().filter_map(memory)).collect()
 }
 

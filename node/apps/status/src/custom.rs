@@ -1,11 +1,11 @@
 //! Custom objects that clients cannot read. Each kind is one trouble, since it may have thousands.
 
 use super::words::count;
-use super::{About, Facts, Level, Trouble};
+use super::{About, Level, StatusInputs, Trouble};
 
-pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
-    let dormant = facts.dormant.iter().map(|(kind, number)| of_dormant(kind, *number));
-    let missing = facts.missing.iter().map(|(first, number)| of_missing(first, *number, &facts.machine));
+pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
+    let dormant = inputs.dormant.iter().map(|(kind, number)| of_dormant(kind, *number));
+    let missing = inputs.missing.iter().map(|(first, number)| of_missing(first, *number, &inputs.machine));
     dormant.chain(missing).collect()
 }
 
@@ -49,7 +49,7 @@ mod tests {
             path: String::new(),
         };
         let (dormant, missing) = (vec![("widgets.example.com".to_owned(), 3)], vec![(first, 1)]);
-        let found = troubles(&Facts { machine: "h1".into(), dormant, missing, ..Facts::default() });
+        let found = troubles(&StatusInputs { machine: "h1".into(), dormant, missing, ..StatusInputs::default() });
         assert_eq!(found.len(), 2);
         assert_eq!(found[0].title, "The kind widgets.example.com has 3 dormant objects.");
         assert_eq!(found[1].title, "h1 lacks the content of 1 object of the kind Gadget.example.com.");

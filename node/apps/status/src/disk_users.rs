@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::machines::about;
-use super::{Facts, Machine, Trouble};
+use super::{Machine, StatusInputs, Trouble};
 
 /// How many are named, the largest first.
 const MAX_NAMED: usize = 4;
@@ -79,9 +79,9 @@ fn size(bytes: u64) -> String {
     }
 }
 
-pub(super) fn full_disk(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+pub(super) fn full_disk(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let (name, disk) = (&machine.name, machine.disk?);
-    let users = facts.checkups.get(name).map_or(&[][..], |checkup| &checkup.disk_users);
+    let users = inputs.checkups.get(name).map_or(&[][..], |checkup| &checkup.disk_users);
     // A machine of an earlier release measures nothing, and any other needs a moment.
     let detail = if users.is_empty() {
         "It has skein's state and that machine's volumes.".to_owned()

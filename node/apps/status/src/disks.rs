@@ -2,10 +2,10 @@
 
 use super::machines::about;
 use super::words::list;
-use super::{Facts, Level, Machine, SetAside, Trouble};
+use super::{Level, Machine, SetAside, StatusInputs, Trouble};
 
-pub(super) fn troubles(facts: &Facts, machine: &Machine) -> Vec<Trouble> {
-    let Some(checkup) = facts.checkups.get(&machine.name) else { return Vec::new() };
+pub(super) fn troubles(inputs: &StatusInputs, machine: &Machine) -> Vec<Trouble> {
+    let Some(checkup) = inputs.checkups.get(&machine.name) else { return Vec::new() };
     let counts: Vec<String> = checkup.repairs.iter().map(|(volume, blocks)| format!("{blocks} of {volume}")).collect();
     let name = &machine.name;
     let repairs = (!counts.is_empty()).then(|| Trouble {

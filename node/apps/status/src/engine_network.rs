@@ -7,13 +7,13 @@ use std::net::Ipv4Addr;
 use serde_json::Value;
 
 use super::words::{condition, list, text};
-use super::{Facts, Level, Trouble};
+use super::{Level, StatusInputs, Trouble};
 
-pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
+pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
     let subnets: BTreeMap<&str, Subnet> =
-        facts.nodes.iter().filter_map(|node| Some((text(&node["metadata"]["name"]), subnet_of(node)?))).collect();
+        inputs.nodes.iter().filter_map(|node| Some((text(&node["metadata"]["name"]), subnet_of(node)?))).collect();
     let mut outside: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (about, pod) in facts.of_kind("Pod") {
+    for (about, pod) in inputs.of_kind("Pod") {
         let machine = text(&pod["spec"]["nodeName"]);
         let Some((subnet, address)) = subnets.get(machine).zip(address_of(pod)) else { continue };
         if *subnet != Subnet::of(address) {

@@ -3,20 +3,20 @@
 use skein_values::json::elements;
 
 use super::words::{list, text};
-use super::{About, Checkup, Facts, Level, Trouble};
+use super::{About, Checkup, Level, StatusInputs, Trouble};
 
-pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
-    let exposed = facts.checkups.iter().filter(|(_, checkup)| checkup.is_exposed);
-    let visited = facts.checkups.iter().filter_map(|(machine, checkup)| visited(facts, machine, checkup));
-    exposed.map(|(machine, _)| trouble(facts, machine)).chain(visited).collect()
+pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
+    let exposed = inputs.checkups.iter().filter(|(_, checkup)| checkup.is_exposed);
+    let visited = inputs.checkups.iter().filter_map(|(machine, checkup)| visited(inputs, machine, checkup));
+    exposed.map(|(machine, _)| trouble(inputs, machine)).chain(visited).collect()
 }
 
 /// `None` also if the reader may see none of those Ingresses.
-fn visited(facts: &Facts, machine: &str, checkup: &Checkup) -> Option<Trouble> {
+fn visited(inputs: &StatusInputs, machine: &str, checkup: &Checkup) -> Option<Trouble> {
     let is_visited =
         |about: &&About| checkup.visited_ingresses.contains(&format!("{}/{}", about.namespace, about.name));
     let titles: Vec<String> =
-        facts.of_kind("Ingress").map(|(about, _)| about).filter(is_visited).map(About::title).collect();
+        inputs.of_kind("Ingress").map(|(about, _)| about).filter(is_visited).map(About::title).collect();
     let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
     (!titles.is_empty()).then(|| Trouble {
         id: format!("visited {machine}"),
@@ -29,12 +29,12 @@ fn visited(facts: &Facts, machine: &str, checkup: &Checkup) -> Option<Trouble> {
     })
 }
 
-fn trouble(facts: &Facts, machine: &str) -> Trouble {
-    let services = facts.of_kind("Service").filter(|(_, service)| {
+fn trouble(inputs: &StatusInputs, machine: &str) -> Trouble {
+    let services = inputs.of_kind("Service").filter(|(_, service)| {
         let is_meant = service["metadata"]["annotations"]["skein.dev/public"] == "true";
         matches!(text(&service["spec"]["type"]), "LoadBalancer" | "NodePort") && !is_meant
     });
-    let rules = facts.of_kind("Ingress").flat_map(|(_, ingress)| elements(&ingress["spec"]["rules"]));
+    let rules = inputs.of_kind("Ingress").flat_map(|(_, ingress)| elements(&ingress["spec"]["rules"]));
     let hosts = rules.map(|rule| rule["host"].as_str().unwrap_or("an Ingress without a host").to_owned());
     let offered: Vec<String> = services.map(|(about, _)| about.title()).chain(hosts).collect();
     let offered: Vec<&str> = std::iter::once("the API").chain(offered.iter().map(String::as_str)).collect();

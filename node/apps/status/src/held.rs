@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::words::list;
-use super::{About, Facts, Level, Trouble};
+use super::{About, Level, StatusInputs, Trouble};
 
 /// How long a deletion may wait before it is a trouble, in milliseconds.
 const PATIENCE_MS: u64 = 60_000;
@@ -61,8 +61,8 @@ impl Held {
 }
 
 /// `known` are the troubles so far: a claim that pods hold has one that names them.
-pub(super) fn troubles(facts: &Facts, known: &[Trouble]) -> Vec<Trouble> {
-    let overdue = facts.held.iter().filter(|held| held.since_ms.saturating_add(PATIENCE_MS) <= facts.now_ms);
+pub(super) fn troubles(inputs: &StatusInputs, known: &[Trouble]) -> Vec<Trouble> {
+    let overdue = inputs.held.iter().filter(|held| held.since_ms.saturating_add(PATIENCE_MS) <= inputs.now_ms);
     let trouble = |held: &Held| {
         let Held { about, .. } = held;
         let (advice, command) = match held.release() {
@@ -84,7 +84,8 @@ mod tests {
     fn after(waited_ms: u64, finalizers: &[&str]) -> Vec<Trouble> {
         let about = About { kind: "ConfigMap".into(), namespace: "shop".into(), name: "a".into(), path: String::new() };
         let held = Held { about, since_ms: 5, finalizers: finalizers.iter().map(|name| (*name).to_owned()).collect() };
-        let troubles = Status::of(Facts { now_ms: 5 + waited_ms, held: vec![held], ..Facts::default() }).troubles;
+        let troubles =
+            Status::of(StatusInputs { now_ms: 5 + waited_ms, held: vec![held], ..StatusInputs::default() }).troubles;
         troubles.into_iter().filter(|trouble| trouble.about.is_some()).collect()
     }
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_values::json::elements;
 
 use super::words::{condition, text};
-use super::{Facts, Level, Trouble};
+use super::{Level, StatusInputs, Trouble};
 
 /// Where the kinds that run pods have their spec.
 const SPECS: [&str; 3] = ["/spec/jobTemplate/spec/template/spec", "/spec/template/spec", "/spec"];
@@ -12,8 +12,8 @@ const SPECS: [&str; 3] = ["/spec/jobTemplate/spec/template/spec", "/spec/templat
 const OWNERS: [&str; 7] =
     ["CronJob", "DaemonSet", "Deployment", "Job", "ReplicaSet", "ReplicationController", "StatefulSet"];
 
-pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
-    let asking = facts.objects.iter().filter(|(_, object)| asks_for_own_users(object));
+pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
+    let asking = inputs.objects.iter().filter(|(_, object)| asks_for_own_users(object));
     asking
         .map(|(about, _)| Trouble {
             id: format!("users {}", about.path),
@@ -60,7 +60,7 @@ mod tests {
             ..About::default()
         };
         let objects = objects.map(|(kind, name, object)| (about(kind, name), std::sync::Arc::new(object))).into();
-        let troubles = Status::of(Facts { objects, ..Facts::default() }).troubles;
+        let troubles = Status::of(StatusInputs { objects, ..StatusInputs::default() }).troubles;
         let named: Vec<&str> = troubles.iter().filter_map(|trouble| trouble.id.strip_prefix("users ")).collect();
         assert_eq!(named, ["asks", "nightly", "bare"]);
     }

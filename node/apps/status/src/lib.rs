@@ -53,7 +53,7 @@ pub use self::links::{Duplicate, explain_links};
 pub use self::merge::{Merge, MergedValue};
 pub use self::notifications::FailingTarget;
 pub use self::originals::{StaleFinding, StaleUse};
-pub use self::sites::SiteFacts;
+pub use self::sites::SiteInputs;
 use self::words::count;
 pub use self::workloads::is_workload;
 
@@ -84,9 +84,9 @@ pub struct IngressProblem {
     pub is_withheld: bool,
 }
 
-/// What a status is made from.
+/// The inputs from which a status is computed.
 #[derive(Debug, Default)]
-pub struct Facts {
+pub struct StatusInputs {
     /// The time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The machine that answers.
@@ -130,7 +130,7 @@ pub struct Facts {
     /// The targets of notifications that keep failing, if the user may know of them.
     pub failing_targets: Vec<FailingTarget>,
     /// Where the machines are.
-    pub sites: SiteFacts,
+    pub sites: SiteInputs,
     /// The ServiceAccounts that need a majority.
     pub strict_accounts: Vec<StrictAccount>,
     /// Whether the machine that answers refuses them now.
@@ -145,7 +145,7 @@ pub struct Facts {
     pub votes: votes::Votes,
 }
 
-impl Facts {
+impl StatusInputs {
     fn of_kind(&self, kind: &'static str) -> impl Iterator<Item = (&About, &Value)> {
         self.objects.iter().filter(move |(about, _)| about.kind == kind).map(|(about, object)| (about, &**object))
     }
@@ -340,30 +340,30 @@ pub struct Status {
 impl Status {
     /// Takes time in proportion to the objects.
     #[must_use]
-    pub fn of(mut facts: Facts) -> Self {
-        let machines = machines::of(&facts);
-        let (mut troubles, mut others) = (machines::troubles(&facts, &machines), Vec::new());
-        troubles.extend(facts.votes.trouble());
-        troubles.extend(links::troubles(&facts));
-        troubles.extend(sites::troubles(&facts));
-        troubles.extend(shares::troubles(&facts));
-        troubles.extend(engine_network::troubles(&facts));
-        let workloads = workloads::of(&facts, &mut others);
-        let volumes = troubles::volumes(&facts);
-        others.extend(troubles::of_others(&facts, &volumes));
-        others.extend(held::troubles(&facts, &others));
-        others.extend(accounts::troubles(&facts, &machines));
-        others.extend(admission::troubles(&facts));
-        others.extend(admission::dead_webhooks(&facts));
-        others.extend(custom::troubles(&facts));
-        others.extend(visitors::troubles(&facts));
-        others.extend(isolation::troubles(&facts));
-        others.extend(facts.backups.as_ref().and_then(|backups| backups.trouble(facts.now_ms)));
-        others.extend(facts.failing_targets.iter().map(FailingTarget::trouble));
+    pub fn of(mut inputs: StatusInputs) -> Self {
+        let machines = machines::of(&inputs);
+        let (mut troubles, mut others) = (machines::troubles(&inputs, &machines), Vec::new());
+        troubles.extend(inputs.votes.trouble());
+        troubles.extend(links::troubles(&inputs));
+        troubles.extend(sites::troubles(&inputs));
+        troubles.extend(shares::troubles(&inputs));
+        troubles.extend(engine_network::troubles(&inputs));
+        let workloads = workloads::of(&inputs, &mut others);
+        let volumes = troubles::volumes(&inputs);
+        others.extend(troubles::of_others(&inputs, &volumes));
+        others.extend(held::troubles(&inputs, &others));
+        others.extend(accounts::troubles(&inputs, &machines));
+        others.extend(admission::troubles(&inputs));
+        others.extend(admission::dead_webhooks(&inputs));
+        others.extend(custom::troubles(&inputs));
+        others.extend(visitors::troubles(&inputs));
+        others.extend(isolation::troubles(&inputs));
+        others.extend(inputs.backups.as_ref().and_then(|backups| backups.trouble(inputs.now_ms)));
+        others.extend(inputs.failing_targets.iter().map(FailingTarget::trouble));
         troubles.sort_by_key(|trouble| trouble.level);
         others.sort_by_key(|trouble| trouble.level);
         troubles.append(&mut others);
-        if facts.is_confined {
+        if inputs.is_confined {
             troubles.iter_mut().filter(|trouble| !trouble.is_in_namespace()).for_each(Trouble::leave_to_administrator);
         }
         let level = troubles.iter().map(|trouble| trouble.level).min().unwrap_or_default();
@@ -373,16 +373,16 @@ impl Status {
             many => format!("{many} things need a look."),
         };
         troubles.truncate(MAX_TROUBLES);
-        facts.merges.retain(|merge| troubles.iter().any(|trouble| trouble.id == merge.id));
+        inputs.merges.retain(|merge| troubles.iter().any(|trouble| trouble.id == merge.id));
         Status {
             level,
-            summary: summary(&facts, &machines) + &troubles::single_copies(&facts),
-            backup: facts.backups.as_ref().map_or_else(String::new, |backups| backups.summary(facts.now_ms)),
-            machine: facts.machine,
-            user: facts.user,
-            leader: facts.leader,
-            merges: facts.merges,
-            links: facts.sites.links,
+            summary: summary(&inputs, &machines) + &troubles::single_copies(&inputs),
+            backup: inputs.backups.as_ref().map_or_else(String::new, |backups| backups.summary(inputs.now_ms)),
+            machine: inputs.machine,
+            user: inputs.user,
+            leader: inputs.leader,
+            merges: inputs.merges,
+            links: inputs.sites.links,
             headline,
             machines,
             workloads,
@@ -390,8 +390,8 @@ impl Status {
             troubles,
             would_stop: None,
             uncopied_images: Vec::new(),
-            two_machines: facts.votes.of_two().filter(|_| facts.votes.has_majority && !facts.is_confined),
-            votes: facts.votes.witness.is_some().then_some(facts.votes),
+            two_machines: inputs.votes.of_two().filter(|_| inputs.votes.has_majority && !inputs.is_confined),
+            votes: inputs.votes.witness.is_some().then_some(inputs.votes),
         }
     }
 
@@ -403,17 +403,17 @@ impl Status {
     }
 }
 
-fn summary(facts: &Facts, machines: &[Machine]) -> String {
+fn summary(inputs: &StatusInputs, machines: &[Machine]) -> String {
     let reached: Vec<&Machine> = machines.iter().filter(|machine| machine.reachable).collect();
     let pods = count(reached.iter().map(|machine| machine.pods).sum(), "pod");
     let awake = machines.iter().filter(|machine| !machine.is_asleep()).count();
     let runs = match (reached.len(), awake) {
         (1, 1) => format!("1 machine runs {pods}."),
         (some, all) if some == all => format!("{all} machines run {pods}."),
-        (some, all) => format!("{} reaches {some} of {all} machines, with {pods}.", facts.machine),
+        (some, all) => format!("{} reaches {some} of {all} machines, with {pods}.", inputs.machine),
     };
     let sleepers = sites::sleepers(machines);
-    match &facts.leader {
+    match &inputs.leader {
         Some(leader) => format!("{runs}{sleepers} {} leads.", leader.name),
         None => format!("{runs}{sleepers} A leader is being elected."),
     }

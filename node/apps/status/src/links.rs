@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_wire::{BadLink, Carrier};
 
 use super::words::list;
-use super::{Facts, Level, Trouble};
+use super::{Level, StatusInputs, Trouble};
 
 /// Another device that has an address of the cluster.
 #[derive(Debug, Clone)]
@@ -43,33 +43,33 @@ impl Fault {
 }
 
 /// Links with the same fault are one trouble of the machine that they share, which is most likely the cause.
-pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
+pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
     let mut counts: BTreeMap<(Fault, &str), usize> = BTreeMap::new();
-    for link in &facts.sites.links {
+    for link in &inputs.sites.links {
         link.machines.iter().for_each(|machine| *counts.entry((Fault::of(link), machine)).or_default() += 1);
     }
     let mut groups: BTreeMap<(Fault, &str), Vec<&BadLink>> = BTreeMap::new();
-    for link in &facts.sites.links {
+    for link in &inputs.sites.links {
         let [one, other] = link.machines.each_ref().map(|machine| (Fault::of(link), machine.as_str()));
         groups.entry(if counts[&other] > counts[&one] { other } else { one }).or_default().push(link);
     }
     let links = groups.into_iter().map(|((fault, machine), links)| of_links(fault, machine, &links));
-    let closed = facts.sites.closed_ports.iter().filter_map(|(machine, ports)| {
+    let closed = inputs.sites.closed_ports.iter().filter_map(|(machine, ports)| {
         // A port that the proxy does not get is the Ingress's trouble.
-        let is_lacking = |port: &u16| facts.checkups.get(machine).is_some_and(|it| it.proxy_ports.contains_key(port));
+        let is_lacking = |port: &u16| inputs.checkups.get(machine).is_some_and(|it| it.proxy_ports.contains_key(port));
         let ports: BTreeSet<u16> = ports.iter().copied().filter(|port| !is_lacking(port)).collect();
         (!ports.is_empty()).then(|| of_closed_ports(machine, &ports))
     });
-    facts.sites.duplicates.iter().map(of_duplicate).chain(links).chain(closed).collect()
+    inputs.sites.duplicates.iter().map(of_duplicate).chain(links).chain(closed).collect()
 }
 
 /// What is wrong with one machine's links and address, in sentences.
 #[must_use]
-pub fn explain_links(facts: &super::SiteFacts, machine: &str) -> Vec<String> {
-    let duplicates = facts.duplicates.iter().filter(|duplicate| duplicate.owner == machine).map(of_duplicate);
-    let links = facts.links.iter().filter(|link| link.machines.iter().any(|end| end == machine));
+pub fn explain_links(inputs: &super::SiteInputs, machine: &str) -> Vec<String> {
+    let duplicates = inputs.duplicates.iter().filter(|duplicate| duplicate.owner == machine).map(of_duplicate);
+    let links = inputs.links.iter().filter(|link| link.machines.iter().any(|end| end == machine));
     let troubles = duplicates.chain(links.map(|link| of_links(Fault::of(link), machine, &[link])));
-    let troubles = troubles.chain(facts.closed_ports.get(machine).map(|ports| of_closed_ports(machine, ports)));
+    let troubles = troubles.chain(inputs.closed_ports.get(machine).map(|ports| of_closed_ports(machine, ports)));
     troubles.map(|trouble| format!("{} {}", trouble.title, trouble.detail)).collect()
 }
 
@@ -163,10 +163,10 @@ mod tests {
             loss_percent: 30,
             ..BadLink::default()
         };
-        let mut facts = Facts::default();
-        facts.sites.links =
+        let mut inputs = StatusInputs::default();
+        inputs.sites.links =
             vec![lossy(["a", "c"]), lossy(["b", "c"]), BadLink { pods: Carrier::Down, ..lossy(["a", "b"]) }];
-        let titles: Vec<String> = troubles(&facts).into_iter().map(|trouble| trouble.title).collect();
+        let titles: Vec<String> = troubles(&inputs).into_iter().map(|trouble| trouble.title).collect();
         assert_eq!(titles, ["Pods on a do not reach those on b.", "c loses packets to a and b."]);
     }
 }

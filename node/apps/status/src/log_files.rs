@@ -7,16 +7,16 @@ use skein_values::json::elements;
 
 use super::machines::about;
 use super::words::text;
-use super::{Facts, Level, Machine, Trouble};
+use super::{Level, Machine, StatusInputs, Trouble};
 
 const FOLDERS: [&str; 3] = ["/var/log", "/var/log/containers", "/var/log/pods"];
 
-pub(super) fn trouble(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+pub(super) fn trouble(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
-    let checkup = facts.checkups.get(name)?;
+    let checkup = inputs.checkups.get(name)?;
     let (fault, target) = (checkup.log_files_fault.as_deref(), checkup.log_files_target.as_deref());
     fault.or(target)?;
-    let mut here = facts.of_kind("Pod").filter(|(_, pod)| pod["spec"]["nodeName"] == **name);
+    let mut here = inputs.of_kind("Pod").filter(|(_, pod)| pod["spec"]["nodeName"] == **name);
     let (pod, _) = here.find(|(_, pod)| is_collector(pod) && (fault.is_some() || !sees(pod, target)))?;
     let (detail, advice) = match (fault, target) {
         (None, Some(target)) => (

@@ -6,11 +6,11 @@ use serde_json::Value;
 use skein_values::time::{age, human_duration};
 
 use super::words::{condition, list, sentence, text};
-use super::{About, Facts, Level, Machine, SecondFolder, Trouble};
+use super::{About, Level, Machine, SecondFolder, StatusInputs, Trouble};
 
-pub(super) fn of(facts: &Facts) -> Vec<Machine> {
+pub(super) fn of(inputs: &StatusInputs) -> Vec<Machine> {
     let mut pods: BTreeMap<&str, usize> = BTreeMap::new();
-    for (_, pod) in facts.objects.iter().filter(|(about, _)| about.kind == "Pod") {
+    for (_, pod) in inputs.objects.iter().filter(|(about, _)| about.kind == "Pod") {
         if !["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"])) {
             *pods.entry(text(&pod["spec"]["nodeName"])).or_default() += 1;
         }
@@ -26,66 +26,66 @@ pub(super) fn of(facts: &Facts) -> Vec<Machine> {
             ready: ready["status"] == "True",
             cordoned: node["spec"]["unschedulable"] == true && !observes,
             since: ready["lastTransitionTime"].as_str().filter(|_| !reachable).map(str::to_owned),
-            api: facts.addresses.get(name).cloned().unwrap_or_default(),
+            api: inputs.addresses.get(name).cloned().unwrap_or_default(),
             version: text(&node["status"]["nodeInfo"]["kubeletVersion"]).to_owned(),
             architecture: text(&node["status"]["nodeInfo"]["architecture"]).to_owned(),
             pods: pods.get(name).copied().unwrap_or(0),
-            disk: facts.checkups.get(name).and_then(|checkup| checkup.disk),
-            place: facts.sites.places.get(name).cloned().unwrap_or_default(),
+            disk: inputs.checkups.get(name).and_then(|checkup| checkup.disk),
+            place: inputs.sites.places.get(name).cloned().unwrap_or_default(),
         }
     };
-    facts.nodes.iter().map(|node| machine(node)).collect()
+    inputs.nodes.iter().map(|node| machine(node)).collect()
 }
 
-pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
+pub(super) fn troubles(inputs: &StatusInputs, machines: &[Machine]) -> Vec<Trouble> {
     let advice = if machines.iter().all(|machine| machine.reachable) {
         "All machines answer. If this lasts, too many have lost their state and so their vote: remove those, and let them join again."
     } else {
         "Bring the others back, or remove those that are gone for good."
     };
-    let mut no_majority = facts.leader.as_ref().filter(|leader| !leader.quorate).map(|_| Trouble {
+    let mut no_majority = inputs.leader.as_ref().filter(|leader| !leader.quorate).map(|_| Trouble {
         id: "majority".to_owned(),
         level: Level::Error,
-        title: format!("{} reaches no majority of the machines.", facts.machine),
+        title: format!("{} reaches no majority of the machines.", inputs.machine),
         detail: "Most workloads keep running and changes are accepted. Those with replicated volumes or the policy quorum wait.".to_owned(),
         advice: advice.to_owned(),
         command: "skein peers".to_owned(),
         ..Trouble::default()
     });
-    no_majority.iter_mut().for_each(|trouble| facts.votes.advise(trouble));
-    let unwell = facts.nodes.iter().zip(machines).filter(|(_, machine)| machine.reachable);
+    no_majority.iter_mut().for_each(|trouble| inputs.votes.advise(trouble));
+    let unwell = inputs.nodes.iter().zip(machines).filter(|(_, machine)| machine.reachable);
     let unwell = unwell.filter_map(|(node, machine)| unwell_one(node, machine, machines.len()));
     let found = machines
         .iter()
         .flat_map(|machine| {
             [
-                super::disk_users::full_disk(facts, machine),
-                firewall(facts, machine),
-                ignored_limits(facts, machine),
-                super::log_files::trouble(facts, machine),
-                no_engine(facts, machine),
-                trash(facts, machine),
-                second_folders(facts, machine),
+                super::disk_users::full_disk(inputs, machine),
+                firewall(inputs, machine),
+                ignored_limits(inputs, machine),
+                super::log_files::trouble(inputs, machine),
+                no_engine(inputs, machine),
+                trash(inputs, machine),
+                second_folders(inputs, machine),
             ]
         })
         .flatten();
     no_majority
         .into_iter()
-        .chain(unreachable(facts, machines))
-        .chain(super::restarts::troubles(facts, machines))
+        .chain(unreachable(inputs, machines))
+        .chain(super::restarts::troubles(inputs, machines))
         .chain(unwell)
         .chain(found)
-        .chain(machines.iter().flat_map(|machine| super::originals::troubles(facts, machine)))
-        .chain(machines.iter().flat_map(|machine| super::disks::troubles(facts, machine)))
-        .chain(machines.iter().filter(|machine| machine.reachable).filter_map(|machine| clock(facts, machine)))
-        .chain(super::capacity::troubles(facts, machines))
-        .chain(images(facts))
+        .chain(machines.iter().flat_map(|machine| super::originals::troubles(inputs, machine)))
+        .chain(machines.iter().flat_map(|machine| super::disks::troubles(inputs, machine)))
+        .chain(machines.iter().filter(|machine| machine.reachable).filter_map(|machine| clock(inputs, machine)))
+        .chain(super::capacity::troubles(inputs, machines))
+        .chain(images(inputs))
         .collect()
 }
 
 /// All machines that find the same fault word it the same.
-fn images(facts: &Facts) -> Vec<Trouble> {
-    let faults: BTreeSet<&String> = facts.checkups.values().flat_map(|it| &it.image_faults).collect();
+fn images(inputs: &StatusInputs) -> Vec<Trouble> {
+    let faults: BTreeSet<&String> = inputs.checkups.values().flat_map(|it| &it.image_faults).collect();
     let trouble = |fault: &String| Trouble {
         id: format!("images {fault}"),
         level: Level::Warning,
@@ -101,9 +101,9 @@ pub(super) fn about(machine: &Machine) -> About {
     About { kind: "Node".to_owned(), namespace: String::new(), path: format!("/api/v1/nodes/{name}"), name }
 }
 
-fn clock(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+fn clock(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
-    let offset = facts.checkups.get(name)?.clock.as_ref()?;
+    let offset = inputs.checkups.get(name)?.clock.as_ref()?;
     let direction = if offset.behind_ms > 0 { "behind" } else { "ahead of" };
     let ms = offset.behind_ms.unsigned_abs();
     // To the minute beyond an hour, so that eight days less a millisecond do not read 7d23h.
@@ -121,9 +121,9 @@ fn clock(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     })
 }
 
-fn trash(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+fn trash(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
-    let checkup = facts.checkups.get(name).filter(|checkup| !checkup.trash_faults.is_empty())?;
+    let checkup = inputs.checkups.get(name).filter(|checkup| !checkup.trash_faults.is_empty())?;
     Some(Trouble {
         id: format!("trash {name}"),
         level: Level::Warning,
@@ -135,9 +135,9 @@ fn trash(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     })
 }
 
-fn second_folders(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+fn second_folders(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
-    let checkup = facts.checkups.get(name).filter(|checkup| !checkup.second_folders.is_empty())?;
+    let checkup = inputs.checkups.get(name).filter(|checkup| !checkup.second_folders.is_empty())?;
     let describe = |SecondFolder { claim, path, home }: &SecondFolder| {
         format!("The claim {claim} uses its folder on {home}, not {path} in the data directory of {name}.")
     };
@@ -152,9 +152,9 @@ fn second_folders(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     })
 }
 
-fn firewall(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+fn firewall(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
-    let checkup = facts.checkups.get(name).filter(|checkup| checkup.is_dns_silent || checkup.are_pods_blocked)?;
+    let checkup = inputs.checkups.get(name).filter(|checkup| checkup.is_dns_silent || checkup.are_pods_blocked)?;
     let (title, detail) = if checkup.is_dns_silent {
         let detail = "Their queries get no answer, most likely because of a firewall on that machine.";
         (format!("Pods on {name} cannot look up names."), detail)
@@ -174,9 +174,9 @@ fn firewall(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     })
 }
 
-fn no_engine(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+fn no_engine(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
-    facts.checkups.get(name).filter(|checkup| checkup.found_no_engine && machine.role == "member")?;
+    inputs.checkups.get(name).filter(|checkup| checkup.found_no_engine && machine.role == "member")?;
     Some(Trouble {
         id: format!("engine {name}"),
         level: Level::Warning,
@@ -190,11 +190,12 @@ fn no_engine(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     })
 }
 
-fn ignored_limits(facts: &Facts, machine: &Machine) -> Option<Trouble> {
+fn ignored_limits(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let name = &machine.name;
-    facts.checkups.get(name).filter(|checkup| checkup.ignores_memory_limits)?;
+    inputs.checkups.get(name).filter(|checkup| checkup.ignores_memory_limits)?;
     let has_limit = |container: &Value| !container["resources"]["limits"]["memory"].is_null();
-    let mut here = facts.objects.iter().filter(|(about, pod)| about.kind == "Pod" && pod["spec"]["nodeName"] == **name);
+    let mut here =
+        inputs.objects.iter().filter(|(about, pod)| about.kind == "Pod" && pod["spec"]["nodeName"] == **name);
     let (pod, _) = here.find(|(_, pod)| pod["spec"]["containers"].as_array().into_iter().flatten().any(has_limit))?;
     Some(Trouble {
         id: format!("memory {name}"),
@@ -208,12 +209,12 @@ fn ignored_limits(facts: &Facts, machine: &Machine) -> Option<Trouble> {
     })
 }
 
-fn unreachable(facts: &Facts, machines: &[Machine]) -> Option<Trouble> {
-    let is_expected = |machine: &Machine| machine.is_asleep() || facts.restarts.contains_key(&machine.name);
+fn unreachable(inputs: &StatusInputs, machines: &[Machine]) -> Option<Trouble> {
+    let is_expected = |machine: &Machine| machine.is_asleep() || inputs.restarts.contains_key(&machine.name);
     let away: Vec<&Machine> = machines.iter().filter(|machine| !machine.reachable && !is_expected(machine)).collect();
     let since = away.iter().filter_map(|machine| machine.since.as_deref()).min();
     let since =
-        since.map(|since| format!("{} has had no answer for {}.", facts.machine, age(Some(since), facts.now_ms)));
+        since.map(|since| format!("{} has had no answer for {}.", inputs.machine, age(Some(since), inputs.now_ms)));
     let (is, advice) = match away[..] {
         [] => return None,
         [one] => {

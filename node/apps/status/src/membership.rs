@@ -1,6 +1,6 @@
 //! The status of a machine that is no member any more. It hears nothing of its cluster, so all else that it knows is stale and left out.
 
-use super::{Facts, Level, Status, Trouble};
+use super::{Level, Status, StatusInputs, Trouble};
 
 /// The id of that status's only trouble.
 pub const TROUBLE_ID: &str = "membership";
@@ -28,7 +28,7 @@ pub enum Cause {
 impl Exclusion {
     /// Of the facts only the machines stay, by which clients find a member.
     #[must_use]
-    pub fn status(self, facts: Facts) -> Status {
+    pub fn status(self, inputs: StatusInputs) -> Status {
         let name = self.name;
         let title = match self.cause {
             Cause::Left => format!("{name} has left its cluster."),
@@ -51,7 +51,7 @@ impl Exclusion {
             headline: format!("{name} is no member any more."),
             summary: "It runs nothing.".to_owned(),
             troubles: vec![trouble],
-            ..Status::of(Facts { machine: name, ..facts })
+            ..Status::of(StatusInputs { machine: name, ..inputs })
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::machines::about;
-use super::{Facts, Level, Machine, Trouble};
+use super::{Level, Machine, StatusInputs, Trouble};
 
 /// A use of data from before a project moved. It travels as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,8 +48,8 @@ pub enum StaleFinding {
     Unknown,
 }
 
-pub(super) fn troubles(facts: &Facts, machine: &Machine) -> Vec<Trouble> {
-    let uses = facts.checkups.get(&machine.name).into_iter().flat_map(|checkup| &checkup.stale_uses);
+pub(super) fn troubles(inputs: &StatusInputs, machine: &Machine) -> Vec<Trouble> {
+    let uses = inputs.checkups.get(&machine.name).into_iter().flat_map(|checkup| &checkup.stale_uses);
     let found = uses.filter_map(|one| trouble(one, &machine.name));
     found.map(|trouble| Trouble { about: Some(about(machine)), ..trouble }).collect()
 }

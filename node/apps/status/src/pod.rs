@@ -9,7 +9,7 @@ use skein_values::time::parse_rfc3339;
 use skein_values::wording;
 
 use super::words::{condition, list, sentence, text};
-use super::{Facts, State};
+use super::{State, StatusInputs};
 
 /// For how long after a crash a container that runs again still counts as crashing, in milliseconds.
 const CRASH_MEMORY_MS: u64 = 60_000;
@@ -50,12 +50,12 @@ impl Health {
         Health { state: State::Bad, word, detail: sentence(detail), advice, command }
     }
 
-    pub(super) fn of(pod: &Value, facts: &Facts) -> Self {
-        let (status, now_ms) = (&pod["status"], facts.now_ms);
+    pub(super) fn of(pod: &Value, inputs: &StatusInputs) -> Self {
+        let (status, now_ms) = (&pod["status"], inputs.now_ms);
         match text(&status["phase"]) {
             "Succeeded" => return Health::plain(State::Done, "finished"),
             "Failed" => return Health::bad("has failed", text(&status["message"]), "Read its output.", "skein logs"),
-            _ if status["reason"] == "NodeLost" && facts.roams(text(&pod["spec"]["nodeName"])) => {
+            _ if status["reason"] == "NodeLost" && inputs.roams(text(&pod["spec"]["nodeName"])) => {
                 return Health::plain(State::Done, ASLEEP);
             }
             _ if status["reason"] == "NodeLost" => return Health::plain(State::Gone, "unreachable"),
@@ -67,7 +67,7 @@ impl Health {
         let is_late = since.and_then(parse_rfc3339).is_some_and(|since_ms| now_ms > since_ms + START_TIMEOUT_MS);
         // Before the containers, which were killed for it. The missing majority is a trouble of its own.
         match text(&status["reason"]) {
-            "WaitingForLease" if facts.leader.as_ref().is_some_and(|leader| !leader.quorate) => {
+            "WaitingForLease" if inputs.leader.as_ref().is_some_and(|leader| !leader.quorate) => {
                 return Health::plain(State::Busy, WAITS_FOR_MAJORITY);
             }
             "WaitingForLease" if !is_late => return Health::plain(State::Busy, WAITS_FOR_LEASE),
@@ -92,14 +92,14 @@ impl Health {
             let message = text(&scheduled["message"]);
             let (word, advice) = if wording::is_over_quota(message) {
                 ("does not fit its quota", "Stop something else, change what it asks for, or have the quota raised.")
-            } else if facts.is_confined {
+            } else if inputs.is_confined {
                 ("fits no machine", "Change what it asks for.")
             } else {
                 ("fits no machine", "Change what it asks for, or add a machine.")
             };
             return Health::bad(word, &misfits(message), advice, WHY);
         }
-        if let Some(detail) = pull_of(pod, facts) {
+        if let Some(detail) = pull_of(pod, inputs) {
             return Health { detail, ..Health::plain(State::Busy, PULLS) };
         }
         let taken_on_ms = parse_rfc3339(text(&ready["lastTransitionTime"]));
@@ -143,8 +143,8 @@ fn not_ready(pod: &Value) -> Health {
 }
 
 /// How far the image is that a pod waits for.
-fn pull_of(pod: &Value, facts: &Facts) -> Option<String> {
-    let pulls = &facts.checkups.get(text(&pod["spec"]["nodeName"]))?.pulls;
+fn pull_of(pod: &Value, inputs: &StatusInputs) -> Option<String> {
+    let pulls = &inputs.checkups.get(text(&pod["spec"]["nodeName"]))?.pulls;
     let mut waiting = containers(pod).filter(|container| container["state"]["waiting"].is_object());
     waiting.find_map(|container| pulls.get(text(&container["image"]))).cloned()
 }

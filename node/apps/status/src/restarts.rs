@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::machines::about;
-use super::{Facts, Level, Machine, Trouble};
+use super::{Level, Machine, StatusInputs, Trouble};
 
 /// Also that of a machine which was removed meanwhile: its pods may still run.
-pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
+pub(super) fn troubles(inputs: &StatusInputs, machines: &[Machine]) -> Vec<Trouble> {
     let trouble = |(name, left): (&String, &Duration)| {
         let machine = machines.iter().find(|machine| machine.name == *name);
         let advice = match machine.map(|machine| machine.reachable) {
@@ -31,5 +31,5 @@ pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
             ..Trouble::default()
         }
     };
-    facts.restarts.iter().map(trouble).collect()
+    inputs.restarts.iter().map(trouble).collect()
 }

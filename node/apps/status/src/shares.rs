@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_values::shares::Server;
 
 use super::words::list;
-use super::{Facts, Level, Trouble};
+use super::{Level, StatusInputs, Trouble};
 
 /// What the machines have found of one server.
 #[derive(Default)]
@@ -16,10 +16,10 @@ struct Findings<'a> {
 }
 
 /// One for each server. Only those who see pods of a namespace that uses it learn of it.
-pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
-    let is_visible = |namespace: &&str| facts.of_kind("Pod").any(|(about, _)| about.namespace == *namespace);
+pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
+    let is_visible = |namespace: &&str| inputs.of_kind("Pod").any(|(about, _)| about.namespace == *namespace);
     let mut servers: BTreeMap<&Server, Findings> = BTreeMap::new();
-    for (machine, checkup) in &facts.checkups {
+    for (machine, checkup) in &inputs.checkups {
         for dead in &checkup.dead_servers {
             let findings = servers.entry(&dead.server).or_default();
             findings.machines.push(machine);

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::words::list;
-use super::{Facts, Level, Machine, Place, Trouble};
+use super::{Level, Machine, Place, StatusInputs, Trouble};
 
-/// What a status needs to know of sites.
+/// The status inputs that concern sites.
 #[derive(Debug, Clone, Default)]
-pub struct SiteFacts {
+pub struct SiteInputs {
     /// By machine.
     pub places: BTreeMap<String, Place>,
     /// A machine without which two others would have no link.
@@ -30,14 +30,14 @@ impl Machine {
     }
 }
 
-impl Facts {
+impl StatusInputs {
     pub(super) fn roams(&self, machine: &str) -> bool {
         self.sites.places.get(machine).is_some_and(|place| place.roams)
     }
 }
 
-pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
-    let relay = facts.sites.sole_relay.as_ref().map(|relay| Trouble {
+pub(super) fn troubles(inputs: &StatusInputs) -> impl Iterator<Item = Trouble> {
+    let relay = inputs.sites.sole_relay.as_ref().map(|relay| Trouble {
         id: "relay".to_owned(),
         level: Level::Warning,
         title: format!("{relay} is the only relay between two sites."),
@@ -47,7 +47,7 @@ pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
         command: "skein peers".to_owned(),
         ..Trouble::default()
     });
-    let old: Vec<&str> = facts.sites.must_upgrade.iter().map(String::as_str).collect();
+    let old: Vec<&str> = inputs.sites.must_upgrade.iter().map(String::as_str).collect();
     let upgrade = (!old.is_empty()).then(|| Trouble {
         id: "upgrade".to_owned(),
         level: Level::Warning,

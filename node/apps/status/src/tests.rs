@@ -30,8 +30,8 @@ fn ready() -> Value {
 }
 
 /// Two machines and a Deployment of two pods, the second with this status.
-fn facts(second: &Value) -> Facts {
-    Facts {
+fn facts(second: &Value) -> StatusInputs {
+    StatusInputs {
         now_ms: NOW_MS,
         machine: "a".into(),
         leader: Some(Leader { name: "a".into(), quorate: true }),
@@ -42,7 +42,7 @@ fn facts(second: &Value) -> Facts {
             pod("web-1-a", ("ReplicaSet", "web-1"), &ready()),
             pod("web-1-b", ("ReplicaSet", "web-1"), second),
         ],
-        ..Facts::default()
+        ..StatusInputs::default()
     }
 }
 
@@ -67,7 +67,7 @@ fn a_service_without_restart_is_ready_while_it_runs_and_lacks_no_pod_once_it_has
     ] {
         let job = json!({"metadata": {"labels": {"compose.skein.dev/project": "shop"}}, "status": of_job});
         let objects = vec![object("Job", "web", None, job), pod("web-a", ("Job", "web"), &of_pod)];
-        let status = Status::of(Facts { objects, ..facts(&ready()) });
+        let status = Status::of(StatusInputs { objects, ..facts(&ready()) });
         let web = &status.workloads[0];
         assert_eq!((web.ready, web.wanted, web.state), wanted);
     }
@@ -75,27 +75,27 @@ fn a_service_without_restart_is_ready_while_it_runs_and_lacks_no_pod_once_it_has
 
 #[test]
 fn a_workload_is_not_stopped_while_a_lost_machine_may_run_it() {
-    let mut facts = facts(&json!({"phase": "Running", "reason": "NodeLost"}));
-    facts.objects[0] = object("Deployment", "web", None, json!({"spec": {"replicas": 0}}));
-    facts.objects.remove(2);
-    let status = Status::of(facts);
+    let mut inputs = facts(&json!({"phase": "Running", "reason": "NodeLost"}));
+    inputs.objects[0] = object("Deployment", "web", None, json!({"spec": {"replicas": 0}}));
+    inputs.objects.remove(2);
+    let status = Status::of(inputs);
     assert_eq!((&*status.workloads[0].word, status.level), ("unreachable", Level::Warning));
 }
 
 #[test]
 fn a_service_that_fails_its_check_is_not_called_starting() {
     let container = json!({"ready": false, "state": {"running": {}}});
-    let mut facts = facts(&json!({"phase": "Running", "containerStatuses": [container]}));
-    Arc::make_mut(&mut facts.objects[3].1)["metadata"]["labels"] = json!({"compose.skein.dev/project": "shop"});
-    assert_eq!(Status::of(facts).workloads[0].word, "running, not healthy");
+    let mut inputs = facts(&json!({"phase": "Running", "containerStatuses": [container]}));
+    Arc::make_mut(&mut inputs.objects[3].1)["metadata"]["labels"] = json!({"compose.skein.dev/project": "shop"});
+    assert_eq!(Status::of(inputs).workloads[0].word, "running, not healthy");
 }
 
 #[test]
 fn a_daemon_that_restarts_is_not_called_unreachable() {
-    let mut facts = facts(&ready());
-    facts.nodes[1] = node("b", "Unknown");
-    facts.restarts.insert("b".into(), std::time::Duration::from_secs(90));
-    let status = Status::of(facts);
+    let mut inputs = facts(&ready());
+    inputs.nodes[1] = node("b", "Unknown");
+    inputs.restarts.insert("b".into(), std::time::Duration::from_secs(90));
+    let status = Status::of(inputs);
     let [trouble] = &status.troubles[..] else { panic!("{:?}", status.troubles) };
     assert!(trouble.title == "The daemon of b is restarting." && trouble.detail.contains("90 s"), "{trouble:?}");
 }
@@ -103,13 +103,13 @@ fn a_daemon_that_restarts_is_not_called_unreachable() {
 #[test]
 fn a_clock_that_is_off_and_a_trash_that_is_stuck_are_troubles() {
     let clock = |behind_ms, peer: &str| Some(ClockOffset { behind_ms, peer: peer.into() });
-    let mut facts = facts(&ready());
-    facts.checkups.insert("a".into(), Checkup { clock: clock(-61_000, "c"), ..Checkup::default() });
+    let mut inputs = facts(&ready());
+    inputs.checkups.insert("a".into(), Checkup { clock: clock(-61_000, "c"), ..Checkup::default() });
     let trash_faults = vec!["/data/film is a mount point".to_owned()];
-    facts
+    inputs
         .checkups
         .insert("b".into(), Checkup { clock: clock(8 * 86_400_000 - 3, "c"), trash_faults, ..Checkup::default() });
-    let titles: Vec<String> = Status::of(facts).troubles.into_iter().map(|trouble| trouble.title).collect();
+    let titles: Vec<String> = Status::of(inputs).troubles.into_iter().map(|trouble| trouble.title).collect();
     for title in [
         "The clock of a is 61s ahead of that of c.",
         "The clock of b is 8d behind that of c.",
@@ -127,12 +127,13 @@ fn a_dead_file_server_is_one_trouble_for_those_who_see_its_pods() {
         why: "does not answer".into(),
         namespaces: vec![namespace.into(), "hidden".into()],
     };
-    let mut facts = facts(&ready());
+    let mut inputs = facts(&ready());
     for machine in ["a", "b"] {
         let dead_servers = vec![dead("nas", "shop"), dead("other", "unseen")];
-        facts.checkups.insert(machine.into(), Checkup { dead_servers, ..Checkup::default() });
+        inputs.checkups.insert(machine.into(), Checkup { dead_servers, ..Checkup::default() });
     }
-    let said: Vec<String> = Status::of(facts).troubles.iter().map(|it| format!("{} {}", it.title, it.detail)).collect();
+    let said: Vec<String> =
+        Status::of(inputs).troubles.iter().map(|it| format!("{} {}", it.title, it.detail)).collect();
     assert_eq!(
         said,
         ["The SMB server nas does not answer. It has volumes of pods in shop, which cannot use them on a and b."]
@@ -141,14 +142,14 @@ fn a_dead_file_server_is_one_trouble_for_those_who_see_its_pods() {
 
 #[test]
 fn a_laptop_that_sleeps_is_no_trouble_and_a_sole_relay_is() {
-    let mut facts = facts(&json!({"phase": "Running", "reason": "NodeLost"}));
-    facts.nodes[1] = node("b", "Unknown");
-    Arc::make_mut(&mut facts.objects[3].1)["spec"]["nodeName"] = "b".into();
-    facts.sites.places.insert("b".into(), Place { roams: true, ..Place::default() });
-    let status = Status::of(facts);
+    let mut inputs = facts(&json!({"phase": "Running", "reason": "NodeLost"}));
+    inputs.nodes[1] = node("b", "Unknown");
+    Arc::make_mut(&mut inputs.objects[3].1)["spec"]["nodeName"] = "b".into();
+    inputs.sites.places.insert("b".into(), Place { roams: true, ..Place::default() });
+    let status = Status::of(inputs);
     assert_eq!((&*status.headline, &*status.summary), ("All is well.", "1 machine runs 1 pod. b is asleep. a leads."));
-    let sites = SiteFacts { sole_relay: Some("vps".into()), ..SiteFacts::default() };
-    let status = Status::of(Facts { sites, ..Facts::default() });
+    let sites = SiteInputs { sole_relay: Some("vps".into()), ..SiteInputs::default() };
+    let status = Status::of(StatusInputs { sites, ..StatusInputs::default() });
     assert_eq!(status.troubles[0].title, "vps is the only relay between two sites.");
 }
 
@@ -205,9 +206,9 @@ fn a_pod_in_trouble_gives_its_workload_a_reason_and_a_command() {
 
 #[test]
 fn machines_in_trouble_are_named_and_errors_come_first() {
-    let mut facts = facts(&ready());
-    facts.nodes = vec![node("a", "True"), node("b", "Unknown"), node("c", "Unknown"), node("d", "False")];
-    let status = Status::of(facts);
+    let mut inputs = facts(&ready());
+    inputs.nodes = vec![node("a", "True"), node("b", "Unknown"), node("c", "Unknown"), node("d", "False")];
+    let status = Status::of(inputs);
     let titles: Vec<&str> = status.troubles.iter().map(|trouble| &*trouble.title).collect();
     assert_eq!(titles, ["d cannot run containers.", "b and c are unreachable."]);
     assert_eq!(status.troubles[1].detail, "a has had no answer for 3m.");
@@ -233,7 +234,7 @@ fn a_cron_job_is_as_its_newest_job_ended() {
             job("sum-2", 2, "Complete"),
             failed,
         ];
-        Status::of(Facts { objects, ..Facts::default() }).workloads.remove(0).word
+        Status::of(StatusInputs { objects, ..StatusInputs::default() }).workloads.remove(0).word
     };
     assert_eq!([word(1), word(3)], ["scheduled", "has failed"]);
 }
@@ -242,7 +243,7 @@ fn a_cron_job_is_as_its_newest_job_ended() {
 fn a_job_that_waits_for_a_machine_is_named() {
     let titles = |quorate, objects| -> Vec<String> {
         let status =
-            Status::of(Facts { objects, leader: Some(Leader { name: "a".into(), quorate }), ..facts(&ready()) });
+            Status::of(StatusInputs { objects, leader: Some(Leader { name: "a".into(), quorate }), ..facts(&ready()) });
         status.troubles.into_iter().filter(|trouble| trouble.about.is_some()).map(|trouble| trouble.title).collect()
     };
     let lost = pod("sum-0-x", ("Job", "sum"), &json!({"phase": "Running", "reason": "NodeLost"}));
@@ -259,7 +260,7 @@ fn a_job_that_waits_for_a_machine_is_named() {
 #[test]
 fn troubles_are_bounded_and_all_are_counted() {
     let failed = |i| object("Pod", &format!("p{i}"), None, json!({"status": {"phase": "Failed"}}));
-    let status = Status::of(Facts { objects: (0..150).map(failed).collect(), ..Facts::default() });
+    let status = Status::of(StatusInputs { objects: (0..150).map(failed).collect(), ..StatusInputs::default() });
     assert_eq!((status.troubles.len(), &*status.headline), (MAX_TROUBLES, "150 things need a look."));
 }
 
@@ -279,9 +280,9 @@ fn remedies_in_any_words() {
     ] {
         let conditions = json!([{"type": condition, "status": "False", "message": "reworded"}]);
         let claim = json!({"status": {"phase": phase, "conditions": conditions}});
-        let mut facts = facts(&ready());
-        facts.objects.push(object("PersistentVolumeClaim", "data", None, claim));
-        facts.remedies.insert(("shop".into(), "data".into()), remedy);
-        assert!(Status::of(facts).troubles.iter().any(|trouble| trouble.command.starts_with(command)), "{command}");
+        let mut inputs = facts(&ready());
+        inputs.objects.push(object("PersistentVolumeClaim", "data", None, claim));
+        inputs.remedies.insert(("shop".into(), "data".into()), remedy);
+        assert!(Status::of(inputs).troubles.iter().any(|trouble| trouble.command.starts_with(command)), "{command}");
     }
 }

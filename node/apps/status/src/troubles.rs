@@ -9,17 +9,17 @@ use skein_values::time::parse_rfc3339;
 use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
 
 use super::words::{condition, list, sentence, text, volumes_called};
-use super::{About, Facts, Fill, Level, Merge, Trouble, Volume};
+use super::{About, Fill, Level, Merge, StatusInputs, Trouble, Volume};
 
 /// For how long a refused write is a trouble, in milliseconds. A controller that still wants it tries again sooner.
 const REFUSAL_MEMORY_MS: u64 = 120_000;
 const OBSERVER_LABEL: &str = "node-role.kubernetes.io/observer";
 
 /// The claims whose volumes a machine has measured.
-pub(super) fn volumes(facts: &Facts) -> Vec<Volume> {
-    let measured = facts.checkups.values().flat_map(|checkup| &checkup.volumes);
+pub(super) fn volumes(inputs: &StatusInputs) -> Vec<Volume> {
+    let measured = inputs.checkups.values().flat_map(|checkup| &checkup.volumes);
     let fills: BTreeMap<&str, Fill> = measured.map(|(uid, fill)| (uid.as_str(), *fill)).collect();
-    let claims = facts.of_kind("PersistentVolumeClaim");
+    let claims = inputs.of_kind("PersistentVolumeClaim");
     claims
         .filter_map(|(about, claim)| {
             Some(Volume { about: about.clone(), fill: *fills.get(text(&claim["metadata"]["uid"]))? })
@@ -27,45 +27,45 @@ pub(super) fn volumes(facts: &Facts) -> Vec<Volume> {
         .collect()
 }
 
-pub(super) fn of_others(facts: &Facts, volumes: &[Volume]) -> Vec<Trouble> {
-    let claims = facts.of_kind("PersistentVolumeClaim");
-    let mut troubles: Vec<Trouble> = claims.filter_map(|(about, claim)| of_claim(facts, about, claim)).collect();
+pub(super) fn of_others(inputs: &StatusInputs, volumes: &[Volume]) -> Vec<Trouble> {
+    let claims = inputs.of_kind("PersistentVolumeClaim");
+    let mut troubles: Vec<Trouble> = claims.filter_map(|(about, claim)| of_claim(inputs, about, claim)).collect();
     troubles
-        .extend(facts.of_kind("PersistentVolumeClaim").filter_map(|(about, claim)| of_problem(facts, about, claim)));
-    troubles.extend(facts.of_kind("PersistentVolumeClaim").filter_map(|(about, _)| of_snapshot(facts, about)));
+        .extend(inputs.of_kind("PersistentVolumeClaim").filter_map(|(about, claim)| of_problem(inputs, about, claim)));
+    troubles.extend(inputs.of_kind("PersistentVolumeClaim").filter_map(|(about, _)| of_snapshot(inputs, about)));
     troubles.extend(volumes.iter().filter_map(of_fill));
-    troubles.extend(of_deletions(facts));
-    troubles.extend(of_refusals(facts));
-    troubles.extend(facts.merges.iter().map(of_merge));
+    troubles.extend(of_deletions(inputs));
+    troubles.extend(of_refusals(inputs));
+    troubles.extend(inputs.merges.iter().map(of_merge));
     troubles
 }
 
-fn remedy(facts: &Facts, claim: &About) -> Option<Remedy> {
-    facts.remedies.get(&(claim.namespace.clone(), claim.name.clone())).copied()
+fn remedy(inputs: &StatusInputs, claim: &About) -> Option<Remedy> {
+    inputs.remedies.get(&(claim.namespace.clone(), claim.name.clone())).copied()
 }
 
 /// Then no volume can have a second copy, and nobody can mend that.
-fn has_one_member(facts: &Facts) -> bool {
-    facts.nodes.iter().filter(|node| !node["metadata"]["labels"][OBSERVER_LABEL].is_string()).count() == 1
+fn has_one_member(inputs: &StatusInputs) -> bool {
+    inputs.nodes.iter().filter(|node| !node["metadata"]["labels"][OBSERVER_LABEL].is_string()).count() == 1
 }
 
 /// A further sentence for the summary, about the replicated claims of a cluster of one member.
-pub(super) fn single_copies(facts: &Facts) -> String {
+pub(super) fn single_copies(inputs: &StatusInputs) -> String {
     let is_short =
         |claim: &Value| claim["status"]["phase"] != "Lost" && condition(claim, "Replicated")["status"] == "False";
-    let claims = facts.of_kind("PersistentVolumeClaim").filter(|(_, claim)| is_short(claim));
+    let claims = inputs.of_kind("PersistentVolumeClaim").filter(|(_, claim)| is_short(claim));
     let names: Vec<String> = claims.map(|(about, _)| about.title()).collect();
-    if names.is_empty() || !has_one_member(facts) {
+    if names.is_empty() || !has_one_member(inputs) {
         return String::new();
     }
     format!(" Until a second machine joins, there is one copy of {}.", volumes_called(&names))
 }
 
-fn of_claim(facts: &Facts, about: &About, claim: &Value) -> Option<Trouble> {
+fn of_claim(inputs: &StatusInputs, about: &About, claim: &Value) -> Option<Trouble> {
     let (replicated, lost) = (condition(claim, "Replicated"), condition(claim, "Lost"));
     let plain = match claim["status"]["phase"] == "Lost" {
         true => about.trouble(Level::Error, "is lost"),
-        false if replicated["status"] == "False" && !has_one_member(facts) => {
+        false if replicated["status"] == "False" && !has_one_member(inputs) => {
             about.trouble(Level::Warning, "has too few copies")
         }
         false => return None,
@@ -74,7 +74,7 @@ fn of_claim(facts: &Facts, about: &About, claim: &Value) -> Option<Trouble> {
     if plain.level == Level::Error && lost.is_object() {
         let advice = "Its pods wait until the data is back or restored. Only if it is gone for good, give it up.";
         let detail = sentence(text(&lost["message"]));
-        let command = match remedy(facts, about) {
+        let command = match remedy(inputs, about) {
             // A replicated volume cannot be given up in place.
             Some(Remedy::Delete) => about.command("kubectl delete pvc", &about.name),
             _ => format!("skein volume abandon {}/{}", about.namespace, about.name),
@@ -86,17 +86,17 @@ fn of_claim(facts: &Facts, about: &About, claim: &Value) -> Option<Trouble> {
 }
 
 /// What the nodes of a replicated claim report to be wrong with it.
-fn of_problem(facts: &Facts, about: &About, claim: &Value) -> Option<Trouble> {
+fn of_problem(inputs: &StatusInputs, about: &About, claim: &Value) -> Option<Trouble> {
     let healthy = Some(condition(claim, HEALTHY_CONDITION)).filter(|healthy| healthy["status"] == "False")?;
     let message = text(&healthy["message"]);
     let repair = |verb: &str| format!("skein volume {verb} {}/{}", about.namespace, about.name);
-    let command = match remedy(facts, about) {
+    let command = match remedy(inputs, about) {
         Some(Remedy::Salvage) => repair("salvage"),
         Some(Remedy::Release) => repair("salvage --release"),
         Some(Remedy::Check) => repair("check"),
         _ => about.command("skein why", &format!("pvc/{}", about.name)),
     };
-    let plain = if remedy(facts, about) == Some(Remedy::ReachCopy) {
+    let plain = if remedy(inputs, about) == Some(Remedy::ReachCopy) {
         about.trouble(Level::Warning, "has a copy that falls behind")
     } else {
         about.trouble(Level::Error, "does not work as it should")
@@ -104,8 +104,8 @@ fn of_problem(facts: &Facts, about: &About, claim: &Value) -> Option<Trouble> {
     Some(Trouble { id: format!("problem {}", about.path), detail: format!("On {message}."), command, ..plain })
 }
 
-fn of_snapshot(facts: &Facts, about: &About) -> Option<Trouble> {
-    let why = facts.failed_snapshots.get(&(about.namespace.clone(), about.name.clone()))?;
+fn of_snapshot(inputs: &StatusInputs, about: &About) -> Option<Trouble> {
+    let why = inputs.failed_snapshots.get(&(about.namespace.clone(), about.name.clone()))?;
     Some(Trouble {
         id: format!("snapshot {}", about.path),
         detail: sentence(why),
@@ -131,10 +131,10 @@ fn of_fill(Volume { about, fill }: &Volume) -> Option<Trouble> {
 }
 
 /// Claims that were deleted while pods use them. Pods that are stopping will let go by themselves.
-fn of_deletions(facts: &Facts) -> Vec<Trouble> {
+fn of_deletions(inputs: &StatusInputs) -> Vec<Trouble> {
     let is_deleted = |object: &Value| object["metadata"]["deletionTimestamp"].is_string();
     let mut users: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
-    for (about, pod) in facts.of_kind("Pod") {
+    for (about, pod) in inputs.of_kind("Pod") {
         if is_deleted(pod) || ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"])) {
             continue;
         }
@@ -144,9 +144,9 @@ fn of_deletions(facts: &Facts) -> Vec<Trouble> {
         }
     }
     let mut troubles = Vec::new();
-    for (about, _) in facts.of_kind("PersistentVolumeClaim").filter(|(_, claim)| is_deleted(claim)) {
+    for (about, _) in inputs.of_kind("PersistentVolumeClaim").filter(|(_, claim)| is_deleted(claim)) {
         let Some(pods) = users.get(&(about.namespace.as_str(), about.name.as_str())) else { continue };
-        let rescue = if facts.is_confined {
+        let rescue = if inputs.is_confined {
             "copy it out now.".to_owned()
         } else {
             format!("back it up now: sudo skein backup --to FOLDER --volume {}/{}", about.namespace, about.name)
@@ -163,12 +163,12 @@ fn of_deletions(facts: &Facts) -> Vec<Trouble> {
 }
 
 /// One for each object, with the latest message.
-fn of_refusals(facts: &Facts) -> Vec<Trouble> {
+fn of_refusals(inputs: &StatusInputs) -> Vec<Trouble> {
     let mut latest: BTreeMap<&str, (u64, &About, &str)> = BTreeMap::new();
-    for (about, event) in &facts.refused_writes {
+    for (about, event) in &inputs.refused_writes {
         let Some(at_ms) = parse_rfc3339(text(&event["lastTimestamp"])) else { continue };
         let is_latest = latest.get(about.path.as_str()).is_none_or(|(known_ms, ..)| *known_ms < at_ms);
-        if is_latest && facts.now_ms < at_ms.saturating_add(REFUSAL_MEMORY_MS) {
+        if is_latest && inputs.now_ms < at_ms.saturating_add(REFUSAL_MEMORY_MS) {
             latest.insert(about.path.as_str(), (at_ms, about, text(&event["message"])));
         }
     }

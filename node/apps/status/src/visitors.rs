@@ -11,7 +11,7 @@ use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 
 use super::words::{condition, list, sentence, text};
-use super::{About, AddressState, DeadEnd, Facts, Level, Trouble};
+use super::{About, AddressState, DeadEnd, Level, StatusInputs, Trouble};
 
 /// For how long a new Service may select nothing, in milliseconds: its pods may be further down in the same file.
 const NEW_SERVICE_MS: u64 = 10_000;
@@ -31,16 +31,16 @@ struct Exposed<'a> {
     routes: Vec<(&'a str, &'a Value)>,
 }
 
-pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
-    let exposed = exposed(facts);
-    if let Some(why) = why_no_network(facts) {
+pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
+    let exposed = exposed(inputs);
+    if let Some(why) = why_no_network(inputs) {
         let on_machines = exposed.iter().filter(|one| one.is_on_machines()).map(|one| one.about);
-        let all = facts.of_kind("Ingress").map(|(about, _)| about).chain(on_machines);
-        return all.map(|about| for_reader(facts, without_network(about, why))).collect();
+        let all = inputs.of_kind("Ingress").map(|(about, _)| about).chain(on_machines);
+        return all.map(|about| for_reader(inputs, without_network(about, why))).collect();
     }
     let mut closed: BTreeMap<Name<'_>, Closed<'_>> = BTreeMap::new();
     let mut dead_ends: BTreeMap<(Name<'_>, bool), &DeadEnd> = BTreeMap::new();
-    for (machine, checkup) in &facts.checkups {
+    for (machine, checkup) in &inputs.checkups {
         for one in &checkup.closed_ports {
             let of_service = closed.entry((one.namespace.as_str(), one.service.as_str())).or_default();
             of_service.entry((one.port, one.why.as_str())).or_default().insert(machine.as_str());
@@ -49,31 +49,31 @@ pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
             dead_ends.entry(((end.namespace.as_str(), end.service.as_str()), end.policy.is_some())).or_insert(end);
         }
     }
-    let labelled = if exposed.is_empty() { Labelled::new() } else { labelled(facts) };
-    let mut troubles = of_ingresses(facts);
-    troubles.extend(of_addresses(facts));
-    troubles.extend(super::exposed::troubles(facts));
+    let labelled = if exposed.is_empty() { Labelled::new() } else { labelled(inputs) };
+    let mut troubles = of_ingresses(inputs);
+    troubles.extend(of_addresses(inputs));
+    troubles.extend(super::exposed::troubles(inputs));
     for one in &exposed {
         let name = (one.about.namespace.as_str(), one.about.name.as_str());
-        troubles.extend(closed.get(&name).and_then(|closed| one.lacks_port(facts, closed)));
+        troubles.extend(closed.get(&name).and_then(|closed| one.lacks_port(inputs, closed)));
         let refuses = || dead_ends.get(&(name, false)).map(|end| one.refuses(end));
-        troubles.extend(one.leads_nowhere(facts, &labelled).or_else(refuses));
-        troubles.extend(dead_ends.get(&(name, true)).map(|end| one.is_shut_out(facts, end)));
+        troubles.extend(one.leads_nowhere(inputs, &labelled).or_else(refuses));
+        troubles.extend(dead_ends.get(&(name, true)).map(|end| one.is_shut_out(inputs, end)));
     }
     troubles
 }
 
 /// A trouble in a namespace that can only be mended outside it.
-fn for_reader(facts: &Facts, mut trouble: Trouble) -> Trouble {
-    if facts.is_confined {
+fn for_reader(inputs: &StatusInputs, mut trouble: Trouble) -> Trouble {
+    if inputs.is_confined {
         trouble.leave_to_administrator();
     }
     trouble
 }
 
-fn exposed(facts: &Facts) -> Vec<Exposed<'_>> {
+fn exposed(inputs: &StatusInputs) -> Vec<Exposed<'_>> {
     let mut routes: BTreeMap<Name<'_>, Vec<(&str, &Value)>> = BTreeMap::new();
-    for (about, ingress) in facts.of_kind("Ingress") {
+    for (about, ingress) in inputs.of_kind("Ingress") {
         let paths = elements(&ingress["spec"]["rules"]).flat_map(|rule| elements(&rule["http"]["paths"]));
         for backend in paths.map(|path| &path["backend"]).chain([&ingress["spec"]["defaultBackend"]]) {
             let service = (about.namespace.as_str(), text(&backend["service"]["name"]));
@@ -81,7 +81,7 @@ fn exposed(facts: &Facts) -> Vec<Exposed<'_>> {
         }
     }
     let mut exposed = Vec::new();
-    for (about, service) in facts.of_kind("Service").filter(|(_, service)| service["spec"]["type"] != "ExternalName") {
+    for (about, service) in inputs.of_kind("Service").filter(|(_, service)| service["spec"]["type"] != "ExternalName") {
         let routes = routes.remove(&(about.namespace.as_str(), about.name.as_str())).unwrap_or_default();
         exposed.push(Exposed { about, service, routes });
     }
@@ -89,9 +89,9 @@ fn exposed(facts: &Facts) -> Vec<Exposed<'_>> {
     exposed
 }
 
-fn labelled(facts: &Facts) -> Labelled<'_> {
+fn labelled(inputs: &StatusInputs) -> Labelled<'_> {
     let mut labelled = Labelled::new();
-    for (about, object) in &facts.objects {
+    for (about, object) in &inputs.objects {
         let object: &Value = object;
         let pod = match about.kind.as_str() {
             "Pod" if !["Succeeded", "Failed"].contains(&text(&object["status"]["phase"])) => object,
@@ -134,13 +134,13 @@ impl<'a> Exposed<'a> {
         self.is_on_machines() || self.routes.iter().any(|(_, wanted)| is_it(wanted))
     }
 
-    fn leads_nowhere(&self, facts: &Facts, labelled: &Labelled<'a>) -> Option<Trouble> {
+    fn leads_nowhere(&self, inputs: &StatusInputs, labelled: &Labelled<'a>) -> Option<Trouble> {
         let (about, service): (&'a About, &'a Value) = (self.about, self.service);
         let born_ms = parse_rfc3339(text(&service["metadata"]["creationTimestamp"]));
-        if born_ms.is_some_and(|born_ms| facts.now_ms < born_ms.saturating_add(NEW_SERVICE_MS)) {
+        if born_ms.is_some_and(|born_ms| inputs.now_ms < born_ms.saturating_add(NEW_SERVICE_MS)) {
             return None;
         }
-        let is_empty = !facts.with_endpoints.contains(&(about.namespace.clone(), about.name.clone()));
+        let is_empty = !inputs.with_endpoints.contains(&(about.namespace.clone(), about.name.clone()));
         let Some(selector) = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty()) else {
             let advice = "Give it a selector, or write an EndpointSlice for it.";
             return is_empty.then(|| self.trouble("leads nowhere", "It has no selector and no endpoints.", advice));
@@ -164,13 +164,13 @@ impl<'a> Exposed<'a> {
     }
 
     /// A class publishes the same port thirty times. `skein compose up` has given each of the later ones another, and has said which.
-    fn lacks_port(&self, facts: &Facts, closed: &Closed<'_>) -> Option<Trouble> {
+    fn lacks_port(&self, inputs: &StatusInputs, closed: &Closed<'_>) -> Option<Trouble> {
         let node_port =
             |port: u16| elements(&self.service["spec"]["ports"]).find(|one| one["port"] == port)?["nodePort"].as_u64();
         let instead: Option<BTreeSet<u64>> = closed.keys().map(|(port, _)| node_port(*port)).collect();
-        let trouble = without_port(facts, self.about, closed);
-        let Some(instead) = instead.filter(|_| facts.user_namespaces.contains(&self.about.namespace)) else {
-            return Some(for_reader(facts, trouble));
+        let trouble = without_port(inputs, self.about, closed);
+        let Some(instead) = instead.filter(|_| inputs.user_namespaces.contains(&self.about.namespace)) else {
+            return Some(for_reader(inputs, trouble));
         };
         let ports = Vec::from_iter(instead.iter().map(u64::to_string)).join(" and ");
         self.service["metadata"]["labels"][PROJECT_LABEL].is_null().then(|| Trouble {
@@ -191,11 +191,11 @@ impl<'a> Exposed<'a> {
         }
     }
 
-    fn is_shut_out(&self, facts: &Facts, end: &DeadEnd) -> Trouble {
+    fn is_shut_out(&self, inputs: &StatusInputs, end: &DeadEnd) -> Trouble {
         let policy = end.policy.as_deref().unwrap_or("");
         let detail = format!("NetworkPolicy {policy} keeps visitors from port {} of pod {}.", end.port, end.pod);
         // A machine has the first address of its subnet.
-        let subnets = facts.nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()?.strip_suffix("0/24"));
+        let subnets = inputs.nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()?.strip_suffix("0/24"));
         let blocks: Vec<String> = subnets.map(|start| format!("{start}1/32")).collect();
         let blocks = list(&blocks.iter().map(String::as_str).collect::<Vec<_>>());
         let direct = if self.is_on_machines() { ", and one for the visitors' own network" } else { "" };
@@ -223,10 +223,10 @@ impl<'a> Exposed<'a> {
 }
 
 /// What the proxy finds wrong with Ingresses, and the machines on which it lacks its ports.
-fn of_ingresses(facts: &Facts) -> Vec<Trouble> {
+fn of_ingresses(inputs: &StatusInputs) -> Vec<Trouble> {
     // A problem's words may change while it lasts, so they are no part of the id.
     let mut problems: BTreeMap<String, (&About, bool, Vec<String>)> = BTreeMap::new();
-    for (about, problem) in &facts.ingress_problems {
+    for (about, problem) in &inputs.ingress_problems {
         let kind = if problem.is_withheld { "withheld" } else { problem.reason };
         let (.., sentences) = problems.entry(format!("ingress {} {kind}", about.path)).or_insert((
             about,
@@ -244,7 +244,7 @@ fn of_ingresses(facts: &Facts) -> Vec<Trouble> {
         troubles.push(Trouble { id, detail: sentences.join(" "), command: about.why(), ..plain });
     }
     let (mut both, mut http) = (Closed::new(), Closed::new());
-    for (machine, checkup) in &facts.checkups {
+    for (machine, checkup) in &inputs.checkups {
         for (port, why) in &checkup.proxy_ports {
             both.entry((*port, why.as_str())).or_default().insert(machine.as_str());
             if *port == 80 {
@@ -252,33 +252,33 @@ fn of_ingresses(facts: &Facts) -> Vec<Trouble> {
             }
         }
     }
-    for (about, ingress) in facts.of_kind("Ingress") {
+    for (about, ingress) in inputs.of_kind("Ingress") {
         let closed = if ingress["spec"]["tls"][0].is_null() { &http } else { &both };
         if !closed.is_empty() {
-            troubles.push(for_reader(facts, without_port(facts, about, closed)));
+            troubles.push(for_reader(inputs, without_port(inputs, about, closed)));
         }
     }
     troubles
 }
 
 /// The LoadBalancers and Ingresses whose own address works in no machine's view.
-fn of_addresses(facts: &Facts) -> Vec<Trouble> {
+fn of_addresses(inputs: &StatusInputs) -> Vec<Trouble> {
     let mut views: BTreeMap<Option<Name<'_>>, Vec<&AddressState>> = BTreeMap::new();
-    for state in facts.checkups.values().flat_map(|checkup| &checkup.addresses) {
+    for state in inputs.checkups.values().flat_map(|checkup| &checkup.addresses) {
         let service = state.service.as_ref().map(|(namespace, name)| (namespace.as_str(), name.as_str()));
         views.entry(service).or_default().push(state);
     }
     let mut troubles = Vec::new();
-    for (about, _) in facts.of_kind("Service").chain(facts.of_kind("Ingress")) {
+    for (about, _) in inputs.of_kind("Service").chain(inputs.of_kind("Ingress")) {
         let service = (about.kind == "Service").then_some((about.namespace.as_str(), about.name.as_str()));
         let faulty = views.get(&service).filter(|views| views.iter().all(|view| view.fault.is_some()));
         let nearest = faulty.and_then(|views| views.iter().min_by_key(|view| view.is_far));
-        troubles.extend(nearest.and_then(|view| without_address(facts, about, view)));
+        troubles.extend(nearest.and_then(|view| without_address(inputs, about, view)));
     }
     troubles
 }
 
-fn without_address(facts: &Facts, about: &About, view: &AddressState) -> Option<Trouble> {
+fn without_address(inputs: &StatusInputs, about: &About, view: &AddressState) -> Option<Trouble> {
     let is_own = view.is_vacant && view.service.is_some();
     let (advice, command) = if is_own {
         (
@@ -299,16 +299,16 @@ fn without_address(facts: &Facts, about: &About, view: &AddressState) -> Option<
         command,
         ..about.trouble(Level::Error, "does not have its address")
     };
-    Some(if is_own { trouble } else { for_reader(facts, trouble) })
+    Some(if is_own { trouble } else { for_reader(inputs, trouble) })
 }
 
-fn without_port(facts: &Facts, about: &About, closed: &Closed<'_>) -> Trouble {
+fn without_port(inputs: &StatusInputs, about: &About, closed: &Closed<'_>) -> Trouble {
     let mut sentences = Vec::new();
     for ((port, why), machines) in closed {
         let machines = list(&machines.iter().copied().collect::<Vec<_>>());
         sentences.push(format!("Port {port} of {machines} does not lead to it: {why}."));
     }
-    let is_everywhere = closed.values().any(|machines| machines.len() >= facts.checkups.len());
+    let is_everywhere = closed.values().any(|machines| machines.len() >= inputs.checkups.len());
     let advice = if closed.keys().any(|(port, _)| RESERVED_PORTS.contains(port)) {
         "No Service gets that port. Choose another."
     } else {
@@ -325,8 +325,8 @@ fn without_port(facts: &Facts, about: &About, closed: &Closed<'_>) -> Trouble {
 }
 
 /// The first machine's reason, if all say that they have no pod network.
-fn why_no_network(facts: &Facts) -> Option<&str> {
-    let mut conditions = facts.nodes.iter().map(|node| condition(node, "NetworkUnavailable"));
+fn why_no_network(inputs: &StatusInputs) -> Option<&str> {
+    let mut conditions = inputs.nodes.iter().map(|node| condition(node, "NetworkUnavailable"));
     let first = conditions.next().filter(|first| first["status"] == "True")?;
     conditions.all(|other| other["status"] == "True").then(|| text(&first["message"]))
 }

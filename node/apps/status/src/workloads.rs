@@ -9,7 +9,7 @@ use skein_values::kind::RUNS_AT_ANNOTATION;
 
 use super::pod::{self, Health};
 use super::words::{condition, text};
-use super::{About, Facts, Level, Pod, State, Trouble, Workload};
+use super::{About, Level, Pod, State, StatusInputs, Trouble, Workload};
 
 const KINDS: [&str; 8] =
     ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "ReplicationController", "StatefulSet"];
@@ -38,8 +38,8 @@ pub fn is_workload(kind: &str) -> bool {
 }
 
 /// The workloads. Those that need somebody are added to `troubles`.
-pub(super) fn of(facts: &Facts, troubles: &mut Vec<Trouble>) -> Vec<Workload> {
-    let all = facts.objects.iter().filter(|(about, _)| is_workload(&about.kind));
+pub(super) fn of(inputs: &StatusInputs, troubles: &mut Vec<Trouble>) -> Vec<Workload> {
+    let all = inputs.objects.iter().filter(|(about, _)| is_workload(&about.kind));
     let all: BTreeMap<Key<'_>, (&About, &Value)> =
         all.map(|(about, object)| ((&*about.namespace, &*about.name, &*about.kind), (about, &**object))).collect();
     let owner = |key: &Key<'_>| {
@@ -59,12 +59,12 @@ pub(super) fn of(facts: &Facts, troubles: &mut Vec<Trouble>) -> Vec<Workload> {
             jobs: Vec::new(),
         });
         match key.2 {
-            "Pod" => group.pods.push((Health::of(object, facts), object)),
+            "Pod" => group.pods.push((Health::of(object, inputs), object)),
             "Job" => group.jobs.push(object),
             _ => {}
         }
     }
-    let has_majority = facts.leader.as_ref().is_none_or(|leader| leader.quorate);
+    let has_majority = inputs.leader.as_ref().is_none_or(|leader| leader.quorate);
     groups.into_values().map(|group| group.finish(has_majority, troubles)).collect()
 }
 

@@ -29,9 +29,9 @@ pub enum Obstacle {
     NoRoom,
 }
 
-/// What decides whether a claim gets a snapshot. Sizes are in bytes.
+/// The inputs that decide whether a claim gets a snapshot. Sizes are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Facts {
+pub struct SnapshotInputs {
     /// The claim's data.
     pub bytes: u64,
     /// The claim's limit.
@@ -44,7 +44,7 @@ pub struct Facts {
     pub has_trash: bool,
 }
 
-impl Facts {
+impl SnapshotInputs {
     /// What stands in the way, if anything does.
     #[must_use]
     pub fn obstacle(&self) -> Option<Obstacle> {
@@ -81,12 +81,12 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_taken_only_within_its_limit_and_never_fills_a_disk_for_the_trash() {
-        let facts = Facts { bytes: 10, limit: 10, used: 70, available: 30, has_trash: true };
-        assert_eq!(facts.obstacle(), None);
-        assert_eq!(Facts { limit: 9, ..facts }.obstacle(), Some(Obstacle::TooLarge));
-        assert_eq!(Facts { has_trash: false, ..facts }.obstacle(), Some(Obstacle::TrashOff));
+        let inputs = SnapshotInputs { bytes: 10, limit: 10, used: 70, available: 30, has_trash: true };
+        assert_eq!(inputs.obstacle(), None);
+        assert_eq!(SnapshotInputs { limit: 9, ..inputs }.obstacle(), Some(Obstacle::TooLarge));
+        assert_eq!(SnapshotInputs { has_trash: false, ..inputs }.obstacle(), Some(Obstacle::TrashOff));
         for used in 0..=90 {
-            let taken = Facts { used, available: 100 - used, ..facts }.obstacle().is_none();
+            let taken = SnapshotInputs { used, available: 100 - used, ..inputs }.obstacle().is_none();
             assert_eq!(taken, used <= 70);
             assert!(!taken || !crate::is_too_full(used + 10, 90 - used));
         }

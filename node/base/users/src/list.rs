@@ -12,9 +12,9 @@ use crate::credentials::{Kind, RECORDS_NAME, Records};
 use crate::revocations::{PHONE_PREFIX, Revocations};
 use crate::space::Owner;
 
-/// What the list is made of.
+/// The inputs from which the user list is built.
 #[derive(Debug)]
-pub struct Facts<'a> {
+pub struct UserListInputs<'a> {
     /// What was issued.
     pub records: &'a Records,
     /// What was revoked.
@@ -101,17 +101,17 @@ impl User {
 impl List {
     /// The list of all users.
     #[must_use]
-    pub fn of(facts: &Facts<'_>) -> Self {
+    pub fn of(inputs: &UserListInputs<'_>) -> Self {
         let mut users = BTreeMap::new();
         let mut members: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         let kubeconfig = Credential { kind: Kind::Token, phone: None, issued_ms: None, until_ms: None };
         entry(&mut users, ADMIN).credentials.push(kubeconfig);
         members.entry("system:masters").or_default().insert(ADMIN);
-        for (id, record) in facts.records.all.iter().filter(|(_, record)| record.kind != Kind::PhoneCode) {
+        for (id, record) in inputs.records.all.iter().filter(|(_, record)| record.kind != Kind::PhoneCode) {
             // Keys that have not reached this node yet are newer than all that it knows.
-            let until_s = facts.lapses_s.get(&record.epoch).map_or(record.expires_s, |at| record.expires_s.min(*at));
-            let is_revoked = facts.revoked.covers(&record.user, record.issued_s) || facts.revoked.covers_phone(id);
-            if until_s > facts.now_s && !is_revoked {
+            let until_s = inputs.lapses_s.get(&record.epoch).map_or(record.expires_s, |at| record.expires_s.min(*at));
+            let is_revoked = inputs.revoked.covers(&record.user, record.issued_s) || inputs.revoked.covers_phone(id);
+            if until_s > inputs.now_s && !is_revoked {
                 entry(&mut users, &record.user).credentials.push(Credential {
                     kind: record.kind,
                     phone: record.kind.is_phone().then(|| format!("{PHONE_PREFIX}{id}")),
@@ -123,10 +123,10 @@ impl List {
                 }
             }
         }
-        for binding in &facts.bindings {
+        for binding in &inputs.bindings {
             add_roles(&mut users, binding, &members);
         }
-        for namespace in &facts.namespaces {
+        for namespace in &inputs.namespaces {
             if let Owner::User(name) = Owner::of(namespace) {
                 entry(&mut users, name).namespaces.push(text(&namespace["metadata"]["name"]).to_owned());
             }
@@ -134,7 +134,7 @@ impl List {
         for user in users.values_mut() {
             user.credentials.sort_by_key(|credential| std::cmp::Reverse(credential.until_ms.unwrap_or(u64::MAX)));
         }
-        let unreadable = facts.records.unreadable.iter();
+        let unreadable = inputs.records.unreadable.iter();
         let warnings = unreadable.map(|id| format!("the key {id} of the ConfigMap {RECORDS_NAME} cannot be read"));
         List { items: users.into_values().collect(), warnings: warnings.collect() }
     }
@@ -186,7 +186,7 @@ mod tests {
     fn list(records: &Records, revoked: &Revocations, bindings: &[Value]) -> List {
         let lapses_s = [("e0".to_owned(), 50), ("e1".to_owned(), 500)].into();
         let bindings = bindings.iter().collect();
-        List::of(&Facts { records, revoked, lapses_s, bindings, namespaces: Vec::new(), now_s: 100 })
+        List::of(&UserListInputs { records, revoked, lapses_s, bindings, namespaces: Vec::new(), now_s: 100 })
     }
 
     #[test]

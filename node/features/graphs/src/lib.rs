@@ -9,9 +9,9 @@
 mod crashes;
 mod day;
 pub mod ended;
-mod facts;
 mod files;
 mod format;
+mod inputs;
 mod marks;
 mod observer;
 mod peers;

@@ -13,8 +13,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 use tracing::{debug, info, warn};
 
-use crate::facts::{self, Seen};
 use crate::files::Files;
+use crate::inputs::{self, Seen};
 use crate::marks::Event;
 use crate::observer::{Observer, Time, machine_sample};
 use crate::record::{Batch, MAX_SUBJECTS, ROUND_MS, Record, Subject};
@@ -133,18 +133,18 @@ async fn observe(handle: &Handle, store: &Store, observer: &Mutex<Observer>) -> 
     let begun = Instant::now();
     let mut seen = Seen::default();
     loop {
-        let facts = handle.query(move |node, _| facts::read(node, &seen)).await?;
-        seen = facts.seen;
+        let inputs = handle.query(move |node, _| inputs::read(node, &seen)).await?;
+        seen = inputs.seen;
         let running_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         let now = Time { wall_ms: now_ms(), running_ms };
         let marks = {
             let mut observer = lock(observer);
-            let mut marks = observer.peers(now, &facts.peers);
-            marks.extend(facts.pods.into_iter().flat_map(|pod| observer.pod(pod, facts.is_shutting_down)));
-            for (workload, written_ms, rendered) in &facts.workloads {
+            let mut marks = observer.peers(now, &inputs.peers);
+            marks.extend(inputs.pods.into_iter().flat_map(|pod| observer.pod(pod, inputs.is_shutting_down)));
+            for (workload, written_ms, rendered) in &inputs.workloads {
                 // A node that was cut off or asleep hears of an update long after it.
                 let now = Time { wall_ms: written_ms.unwrap_or(now.wall_ms).min(now.wall_ms), ..now };
-                let template = facts::template(&rendered.value);
+                let template = inputs::template(&rendered.value);
                 marks.extend(template.and_then(|template| observer.template(now, workload, &template)));
             }
             observer.keep_pods(|uid| seen.pods.contains_key(uid));

@@ -19,7 +19,7 @@ use crate::day::{self, Day, Graph};
 use crate::marks::{self, Event, Mark, Namespace};
 use crate::peers::{self, MAX_MARKS, Reports, Request, Scope, Target};
 use crate::series::{Range, Value, Window};
-use crate::{Graphs, facts, volumes};
+use crate::{Graphs, inputs, volumes};
 
 const USAGE: &str = "graphs need one of ?machine=NAME, ?namespace=NAME&claim=NAME, ?namespace=NAME&workload=KIND/NAME and ?project=NAMESPACE";
 
@@ -132,7 +132,7 @@ async fn find_claim(graphs: &Graphs, claim: ObjectKey) -> Result<Found, Status> 
 
 pub(crate) fn parse_workload(text: &str) -> Result<(&'static Resource, &str), Status> {
     let parsed = text.split_once('/').and_then(|(kind, name)| Some((resource::called(kind)?, name)));
-    let parsed = parsed.filter(|(resource, name)| facts::is_workload(resource) && !name.is_empty());
+    let parsed = parsed.filter(|(resource, name)| inputs::is_workload(resource) && !name.is_empty());
     parsed.ok_or_else(|| {
         Status::bad_request("workload: must be KIND/NAME of something that runs pods, such as deployment/web")
     })

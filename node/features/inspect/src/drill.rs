@@ -289,7 +289,7 @@ async fn forecaster(inspector: &Inspector) -> Result<(NodeId, bool), Error> {
     .await
 }
 
-/// See [`crate::facts::FactSource::forecasts`].
+/// See [`crate::inputs::InputSource::forecasts`].
 pub(crate) async fn forecasts(inspector: &Inspector, brief: bool) -> Result<Vec<Forecast>, Error> {
     let (peer, leads) = forecaster(inspector).await?;
     if brief && !leads {

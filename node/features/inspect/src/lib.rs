@@ -6,8 +6,8 @@ mod capacity;
 pub mod checkup;
 mod disk_users;
 mod drill;
-pub mod facts;
 mod held;
+pub mod inputs;
 mod notify;
 mod peer_clocks;
 mod peers;
@@ -31,7 +31,7 @@ use skein_images::Images;
 use skein_storage::Storage;
 use tokio::sync::watch;
 
-use self::facts::FactSource;
+use self::inputs::InputSource;
 
 /// What the daemon knows of its machine.
 pub struct Machine {
@@ -63,7 +63,7 @@ impl Inspector {
 }
 
 pub fn registration() -> Registration<Inspector> {
-    let as_source = |inspector: Arc<Inspector>| inspector as Arc<dyn FactSource>;
+    let as_source = |inspector: Arc<Inspector>| inspector as Arc<dyn InputSource>;
     let own: [Route<Arc<Inspector>>; _] = [
         Route::get("/skein/v1/devices", Access::Url, |it, _, _| routes::devices(&it.handle).boxed()),
         Route::get("/skein/v1/sync", Access::PodReader, |it, _, call| sync::route::serve(it, call).boxed()),

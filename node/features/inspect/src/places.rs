@@ -5,7 +5,7 @@ use skein_gossip::NodeId;
 use skein_model::paths::{Route, TunnelPath};
 use skein_model::reachability::{DaemonLink, Pair};
 use skein_netplan::arp::mac_text;
-use skein_status::{BadLink, Carrier, Duplicate, Place, SiteFacts};
+use skein_status::{BadLink, Carrier, Duplicate, Place, SiteInputs};
 
 fn name_of(node: &Node, id: &NodeId) -> String {
     node.projection().node_name(id).to_string()
@@ -32,7 +32,7 @@ pub(crate) fn of(node: &Node, id: &NodeId) -> Place {
     }
 }
 
-pub(crate) fn facts(node: &Node) -> SiteFacts {
+pub(crate) fn facts(node: &Node) -> SiteInputs {
     let of_machines = node.reachability().duplicates().iter().map(|(id, found)| (name_of(node, id), *found));
     let duplicates = of_machines.chain(node.duplicate_of_api().map(|found| ("the API".to_owned(), found)));
     let duplicates = duplicates.map(|(owner, found)| Duplicate {
@@ -41,7 +41,7 @@ pub(crate) fn facts(node: &Node) -> SiteFacts {
         mac: mac_text(found.mac),
     });
     let closed_ports = node.reachability().closed_ports(node.alive()).into_iter();
-    SiteFacts {
+    SiteInputs {
         places: node.store().members().active().iter().map(|id| (name_of(node, id), of(node, id))).collect(),
         sole_relay: node.sole_relay().map(|relay| name_of(node, &relay)),
         links: bad_links(node),

@@ -16,10 +16,10 @@ use skein_kube::status::Status;
 use skein_wire::LeaderInfo;
 
 use super::reachability;
-use crate::facts::FactSource;
+use crate::inputs::InputSource;
 use crate::status;
 
-type Source = Arc<dyn FactSource>;
+type Source = Arc<dyn InputSource>;
 
 /// The routes that need of a node only its facts.
 #[must_use]

@@ -25,11 +25,11 @@ use skein_model::consistency::Consistency;
 use skein_model::custom::{DEFINITION_KIND, is_custom};
 use skein_netplan::service::{ServiceSpec, ServiceType};
 use skein_status::drill::{self, Forecast};
-use skein_status::{self as status, About, Facts, Held, Leader, Merge, StrictAccount, Unadmitted};
+use skein_status::{self as status, About, Held, Leader, Merge, StatusInputs, StrictAccount, Unadmitted};
 use skein_users::space::Owner;
 use skein_values::image::namespace_of;
 
-use crate::facts::{FactSource, Overview};
+use crate::inputs::{InputSource, Overview};
 
 const LISTED: [&Resource; 13] = [
     &PODS,
@@ -142,14 +142,14 @@ fn about(resource: &Resource, namespace: &str, name: &str) -> About {
 }
 
 /// Answers whoever may list pods in some namespace. That shows machines' names and addresses anyway, so all machines are shown.
-pub(crate) async fn serve(source: &dyn FactSource, api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
+pub(crate) async fn serve(source: &dyn InputSource, api: &Arc<ApiState>, call: &Call) -> Result<ApiResponse, Status> {
     let is_whole = Query::parse(call.uri.query())?.get("only") != Some("machines");
     Ok(json_answer(StatusCode::OK, &gather(source, api, &call.caller.user, is_whole).await?))
 }
 
 /// The status as a user sees it. Unless it `is_whole`, it is only of machines.
 pub(crate) async fn gather(
-    source: &dyn FactSource,
+    source: &dyn InputSource,
     api: &Arc<ApiState>,
     user: &User,
     is_whole: bool,
@@ -164,7 +164,7 @@ pub(crate) async fn gather(
     if !rights.may_list(&EVENTS, "kube-system") {
         overview.votes.hide_place();
     }
-    let mut facts = Facts {
+    let mut inputs = StatusInputs {
         votes: std::mem::take(&mut overview.votes),
         now_ms: now_ms(),
         machine: std::mem::take(&mut overview.name),
@@ -175,23 +175,23 @@ pub(crate) async fn gather(
         checkups: std::mem::take(&mut overview.checkups),
         sites: std::mem::take(&mut overview.sites),
         nodes: backend.list(NODES.kind(), None).await?.iter().map(|node| node.value.load()).collect(),
-        ..Facts::default()
+        ..StatusInputs::default()
     };
     if let Some(exclusion) = overview.exclusion {
-        return Ok(exclusion.status(facts));
+        return Ok(exclusion.status(inputs));
     }
     if is_whole {
-        add_objects(backend, &mut rights, &overview, &mut facts).await?;
-        facts.lacks_majority = overview.lacks_majority;
-        facts.restarts.clone_from(&overview.restarts);
-        facts.strict_accounts = see_accounts(&mut rights, &overview);
-        add_refused_writes(backend, &mut rights, &mut facts).await?;
-        facts.unadmitted = see_unadmitted(&mut rights, stored::unadmitted(api).await?);
+        add_objects(backend, &mut rights, &overview, &mut inputs).await?;
+        inputs.lacks_majority = overview.lacks_majority;
+        inputs.restarts.clone_from(&overview.restarts);
+        inputs.strict_accounts = see_accounts(&mut rights, &overview);
+        add_refused_writes(backend, &mut rights, &mut inputs).await?;
+        inputs.unadmitted = see_unadmitted(&mut rights, stored::unadmitted(api).await?);
         let definitions = catalog::now(api).await?;
         for kind in &overview.custom_kinds {
-            add_unserved(backend, &rights, &definitions.catalog, kind, &mut facts).await?;
+            add_unserved(backend, &rights, &definitions.catalog, kind, &mut inputs).await?;
         }
-        facts.held = see_held(&mut rights, &definitions.catalog, overview.held);
+        inputs.held = see_held(&mut rights, &definitions.catalog, overview.held);
         for (object, field, mut values) in overview.conflicts {
             let seen = if is_custom(&object.kind) {
                 // Custom kinds take no strategic merge patch.
@@ -202,24 +202,24 @@ pub(crate) async fn gather(
             } else {
                 see(&mut rights, &object)
             };
-            facts.merges.extend(seen.map(|about| Merge {
+            inputs.merges.extend(seen.map(|about| Merge {
                 id: format!("merge {} {field}", about.path),
                 about,
                 field,
                 values,
             }));
         }
-        facts.remedies = overview.remedies;
-        facts.failed_snapshots = overview.failed_snapshots;
+        inputs.remedies = overview.remedies;
+        inputs.failed_snapshots = overview.failed_snapshots;
         for (ingress, problem) in overview.ingress_problems {
-            facts.ingress_problems.extend(see(&mut rights, &ingress).map(|about| (about, problem)));
+            inputs.ingress_problems.extend(see(&mut rights, &ingress).map(|about| (about, problem)));
         }
-        facts.backups = see_backups(&mut rights, overview.backups);
+        inputs.backups = see_backups(&mut rights, overview.backups);
         if rights.may_list(&EVENTS, "kube-system") {
-            facts.failing_targets = overview.failing_targets;
+            inputs.failing_targets = overview.failing_targets;
         }
     }
-    let mut status = status::Status::of(facts);
+    let mut status = status::Status::of(inputs);
     for trouble in &mut status.troubles {
         trouble.detail = rights.see_text(&trouble.detail);
     }
@@ -237,7 +237,7 @@ pub(crate) async fn gather(
 
 /// `/skein/v1/drill`: what would stop without each machine and each site, of all that the caller may list.
 pub(crate) async fn forecasts(
-    source: &dyn FactSource,
+    source: &dyn InputSource,
     api: &Arc<ApiState>,
     call: &Call,
 ) -> Result<ApiResponse, Status> {
@@ -279,7 +279,7 @@ async fn add_objects(
     backend: &dyn Backend,
     rights: &mut Rights<'_>,
     overview: &Overview,
-    facts: &mut Facts,
+    inputs: &mut StatusInputs,
 ) -> Result<(), Stopped> {
     for resource in LISTED {
         for object in backend.list(resource.kind(), None).await? {
@@ -291,13 +291,13 @@ async fn add_objects(
                 _ => true,
             };
             if is_judged && rights.may_list(resource, namespace) {
-                facts.objects.push((about(resource, namespace, name), object.value.load()));
+                inputs.objects.push((about(resource, namespace, name), object.value.load()));
             }
         }
     }
     for namespace in backend.list(resource::NAMESPACES.kind(), None).await? {
         if Owner::of(&namespace.value) != Owner::Nobody {
-            facts.user_namespaces.insert(name_in(&namespace.value["metadata"])[1].to_owned());
+            inputs.user_namespaces.insert(name_in(&namespace.value["metadata"])[1].to_owned());
         }
     }
     for slice in backend.list(ENDPOINT_SLICES.kind(), None).await? {
@@ -305,9 +305,9 @@ async fn add_objects(
         if let Some(service) = metadata["labels"]["kubernetes.io/service-name"].as_str().filter(|_| has_endpoints) {
             let name = (name_in(metadata)[0].to_owned(), service.to_owned());
             if skein_values::json::elements(&slice.value["endpoints"]).any(|one| one["conditions"]["ready"] != false) {
-                facts.with_ready_endpoints.insert(name.clone());
+                inputs.with_ready_endpoints.insert(name.clone());
             }
-            facts.with_endpoints.insert(name);
+            inputs.with_endpoints.insert(name);
         }
     }
     Ok(())
@@ -319,7 +319,7 @@ async fn add_unserved(
     rights: &Rights<'_>,
     catalog: &Catalog,
     kind: &Kind,
-    facts: &mut Facts,
+    inputs: &mut StatusInputs,
 ) -> Result<(), Stopped> {
     let definition = definition_of(catalog, kind);
     if definition.is_none() {
@@ -345,12 +345,16 @@ async fn add_unserved(
             Some(_) => {}
         }
     }
-    facts.dormant.extend((dormant > 0).then(|| (kind.to_string(), dormant)));
-    facts.missing.extend(missing);
+    inputs.dormant.extend((dormant > 0).then(|| (kind.to_string(), dormant)));
+    inputs.missing.extend(missing);
     Ok(())
 }
 
-async fn add_refused_writes(backend: &dyn Backend, rights: &mut Rights<'_>, facts: &mut Facts) -> Result<(), Stopped> {
+async fn add_refused_writes(
+    backend: &dyn Backend,
+    rights: &mut Rights<'_>,
+    inputs: &mut StatusInputs,
+) -> Result<(), Stopped> {
     for event in backend.list(EVENTS.kind(), None).await? {
         let value: &Value = &event.value;
         let [own_namespace, own_name] = name_in(&value["metadata"]);
@@ -362,7 +366,7 @@ async fn add_refused_writes(backend: &dyn Backend, rights: &mut Rights<'_>, fact
                 Some(resource) => about(resource, if resource.namespaced { namespace } else { "" }, name),
                 None => about(&EVENTS, own_namespace, own_name),
             };
-            facts.refused_writes.push((about, event.value.load()));
+            inputs.refused_writes.push((about, event.value.load()));
         }
     }
     Ok(())

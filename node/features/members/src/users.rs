@@ -22,7 +22,7 @@ use skein_pki::{Credential, client, kubeconfig};
 use skein_users::binding_name;
 use skein_users::credentials::{Kind, RECORDS_NAME, Record, Records};
 use skein_users::invited::Invited;
-use skein_users::list::{Facts, List};
+use skein_users::list::{List, UserListInputs};
 use skein_users::revocations::PHONE_PREFIX;
 use skein_values::kind::{REVOKED_NAME, SYSTEM_NAMESPACE};
 
@@ -136,7 +136,7 @@ pub(crate) async fn list(api: &ApiState, call: &Call) -> Result<ApiResponse, Sta
         let id = EpochId(hex::decode(epoch).ok()?.try_into().ok()?);
         Some((epoch.to_owned(), api.identity.lapse_ms(&id)? / 1000))
     };
-    let mut list = List::of(&Facts {
+    let mut list = List::of(&UserListInputs {
         records: &records,
         revoked: &known.revoked,
         lapses_s: records.epochs().filter_map(lapse_s).collect(),

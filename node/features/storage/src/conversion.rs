@@ -15,7 +15,7 @@ use skein_crdt_state::ClusterId;
 use skein_folders::{survey, sync};
 use skein_handle::peer_calls::blocking;
 use skein_model::copies::CopyState;
-use skein_model::objects::volume_claim::trash::{CopyFacts, Entry};
+use skein_model::objects::volume_claim::trash::{Entry, ReplicaInfo};
 use skein_model::objects::volume_claim::{VOLUMES_FOLDER, snapshots};
 use skein_volumes::{COPIES_FOLDER, Host};
 
@@ -41,7 +41,7 @@ pub(crate) fn parent_of(data_dir: &Path, is_copied: bool) -> PathBuf {
 
 /// The entry of data that this node has just copied.
 pub(crate) fn new_entry(claim: skein_crdt_state::ObjectKey, at_ms: u64, is_copied: bool) -> Entry {
-    let unused = CopyFacts { state: CopyState::Complete, origin: 0, epoch: 0, record: None };
+    let unused = ReplicaInfo { state: CopyState::Complete, origin: 0, epoch: 0, record: None };
     Entry::in_place(claim, at_ms, is_copied.then_some(unused))
 }
 

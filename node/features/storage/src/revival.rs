@@ -361,7 +361,7 @@ impl ClaimData for Storage {
 mod tests {
     use skein_crdt_state::Kind;
     use skein_model::copies::{CopyState, Record};
-    use skein_model::objects::volume_claim::trash::{CopyFacts, KEEP_MS};
+    use skein_model::objects::volume_claim::trash::{KEEP_MS, ReplicaInfo};
 
     use super::*;
 
@@ -386,7 +386,7 @@ mod tests {
         let key = |number| ObjectKey::root(&Kind::new("PersistentVolumeClaim"), "data", number);
         let nodes = [1, 2, 3].map(|number| NodeId([number; 32]));
         let record = Record { epoch: 1, members: nodes.into(), whole: nodes.into(), ..Record::first(nodes[0], 9, 1) };
-        let copy = CopyFacts { state: CopyState::Complete, origin: 9, epoch: 1, record: Some(record) };
+        let copy = ReplicaInfo { state: CopyState::Complete, origin: 9, epoch: 1, record: Some(record) };
         let listed = |source: NodeId| {
             let entry = |node: NodeId| {
                 let stage = if node == source { Stage::Returned(key(2)) } else { Stage::Kept };

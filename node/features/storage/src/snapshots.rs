@@ -27,7 +27,7 @@ use skein_model::objects::volume_claim::snapshots::{Decision, Start};
 use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp};
 use skein_model::runtime::ContainerSpec;
-use skein_retention::snapshots::Facts;
+use skein_retention::snapshots::SnapshotInputs;
 use skein_runtime::StartGate;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -156,9 +156,9 @@ impl StartGate for Gate {
 }
 
 /// What decides whether the data at `path` gets a snapshot. For threads that may block.
-pub(crate) fn facts(path: &Path, limit: u64, has_trash: bool) -> io::Result<Facts> {
+pub(crate) fn facts(path: &Path, limit: u64, has_trash: bool) -> io::Result<SnapshotInputs> {
     let Disk { used, available } = Disk::of(path)?;
-    Ok(Facts { bytes: size::of(path), limit, used, available, has_trash })
+    Ok(SnapshotInputs { bytes: size::of(path), limit, used, available, has_trash })
 }
 
 impl Storage {

@@ -313,7 +313,7 @@ mod tests {
 
     use skein_crdt_state::Kind;
     use skein_model::copies::CopyState;
-    use skein_model::objects::volume_claim::trash::CopyFacts;
+    use skein_model::objects::volume_claim::trash::ReplicaInfo;
 
     use super::*;
 
@@ -322,7 +322,7 @@ mod tests {
         let cluster = ClusterId([7; 16]);
         let shop = ObjectKey::root(&Kind::new("Namespace"), "shop", 1);
         let [old, new] = [1, 2].map(|number| shop.child(&Kind::new("PersistentVolumeClaim"), "data", number));
-        let facts = |epoch| CopyFacts { state: CopyState::Complete, origin: 3, epoch, record: None };
+        let facts = |epoch| ReplicaInfo { state: CopyState::Complete, origin: 3, epoch, record: None };
         for is_copied in [false, true] {
             let data_dir = tempfile::tempdir().unwrap();
             let [from, to] = [&old, &new].map(|claim| data_dir.path().join(place_of(claim, is_copied, &cluster)));

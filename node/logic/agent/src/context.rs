@@ -36,7 +36,7 @@ pub(super) struct Context<'a> {
     pub(super) outputs: &'a mut VecDeque<Output>,
     /// The ConfigMaps and Secrets that the pod names.
     pub(super) sources: Sources,
-    /// See [`super::SlotFacts::awaited`].
+    /// See [`super::SlotInputs::awaited`].
     pub(super) awaited: Option<String>,
     /// Empty for a pod that has none and asks for none.
     pub(super) devices: Devices,

@@ -208,7 +208,7 @@ impl Agent {
                 self.with_pod(now, &uid, |pod, ctx| pod.compare(&of_it, asked, ctx));
             }
         }
-        let slots: BTreeMap<String, ObjectKey> = self.facts.keys().map(|key| (key.to_string(), key.clone())).collect();
+        let slots: BTreeMap<String, ObjectKey> = self.inputs.keys().map(|key| (key.to_string(), key.clone())).collect();
         for (uid, infos) in of_pod {
             self.take_over(now, uid, &infos, &slots);
         }
@@ -220,9 +220,9 @@ impl Agent {
         let Some(first) = infos.first() else { return };
         let before = self.before.remove(&*uid);
         let slot = slots.get(&first.slot).cloned();
-        let facts = slot.as_ref().and_then(|slot| self.facts.get(slot));
-        let template = facts.and_then(|facts| facts.template.clone().ok());
-        let added = facts.and_then(|facts| facts.added.get(&*uid)).cloned();
+        let inputs = slot.as_ref().and_then(|slot| self.inputs.get(slot));
+        let template = inputs.and_then(|inputs| inputs.template.clone().ok());
+        let added = inputs.and_then(|inputs| inputs.added.get(&*uid)).cloned();
         let is_owned = slot.as_ref().is_some_and(|slot| slot.kind().as_str() == SLOT_KIND);
         let reported_write = before.as_ref().filter(|_| !is_owned).map(|before| before.write.as_str());
         let identity = Identity {

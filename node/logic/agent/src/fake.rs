@@ -19,7 +19,7 @@ use skein_model::status::{Bid, Event, PodStatus};
 
 use super::images::Images;
 use super::network::Addresses;
-use super::{Agent, AgentConfig, Context, Input, Output, SlotFacts};
+use super::{Agent, AgentConfig, Context, Input, Output, SlotInputs};
 
 pub(super) const CLUSTER: ClusterId = ClusterId([9; 16]);
 
@@ -45,13 +45,13 @@ pub(super) fn value(n: u8, on: Option<u8>, displaces: Option<(u8, u8)>) -> Value
     }
 }
 
-pub(super) fn facts(n: u32, values: Vec<Value>) -> SlotFacts {
+pub(super) fn facts(n: u32, values: Vec<Value>) -> SlotInputs {
     facts_of(n, values, &json!([{"name": "web", "image": "web:1"}]))
 }
 
-pub(super) fn facts_of(n: u32, values: Vec<Value>, containers: &serde_json::Value) -> SlotFacts {
+pub(super) fn facts_of(n: u32, values: Vec<Value>, containers: &serde_json::Value) -> SlotInputs {
     let template = json!({"spec": {"containers": containers, "terminationGracePeriodSeconds": 3}});
-    SlotFacts {
+    SlotInputs {
         slot: slot(n),
         live: true,
         values,
@@ -362,8 +362,8 @@ impl World {
         }
     }
 
-    pub(super) fn learn(&mut self, facts: SlotFacts) {
-        self.give(Input::Slots { changed: vec![facts], removed: Vec::new() });
+    pub(super) fn learn(&mut self, inputs: SlotInputs) {
+        self.give(Input::Slots { changed: vec![inputs], removed: Vec::new() });
     }
 
     /// Lets the runtime do one thing.
@@ -416,13 +416,13 @@ impl World {
     }
 
     /// Restarts the daemon, keeping its last reports and the runtime.
-    pub(super) fn restart(&mut self, known: Vec<SlotFacts>) {
+    pub(super) fn restart(&mut self, known: Vec<SlotInputs>) {
         self.restart_from_disk(known);
         self.give(Input::CaughtUp);
     }
 
     /// The same, until it would compare its state with a peer's.
-    pub(super) fn restart_from_disk(&mut self, known: Vec<SlotFacts>) {
+    pub(super) fn restart_from_disk(&mut self, known: Vec<SlotInputs>) {
         let asked = std::mem::take(&mut self.runtime.asked);
         self.runtime.touched.clear();
         let until_ms = self.now.wall_ms + START_LIMIT_MS;
@@ -439,7 +439,7 @@ impl World {
     }
 
     /// Restarts the daemon on a node that is no longer a member.
-    pub(super) fn restart_outside(&mut self, known: Vec<SlotFacts>) {
+    pub(super) fn restart_outside(&mut self, known: Vec<SlotInputs>) {
         self.agent = Agent::new(config(), random::from_seed(2));
         self.give(Input::Runtime(RuntimeEvent::Capacity(capacity())));
         self.give(Input::Slots { changed: known, removed: Vec::new() });
@@ -448,7 +448,7 @@ impl World {
     }
 
     /// Reboots the machine and daemon: all containers stop and pending actions are lost.
-    pub(super) fn reboot(&mut self, known: Vec<SlotFacts>) {
+    pub(super) fn reboot(&mut self, known: Vec<SlotInputs>) {
         self.runtime.asked.clear();
         self.runtime.late.clear();
         for info in self.runtime.containers.values_mut() {

@@ -8,7 +8,7 @@ use skein_model::lease::{Holder, LeaseName};
 use skein_model::slot::{pod_uid, winner};
 
 use super::pod::{Admission, Pod};
-use super::{Agent, Output, SlotFacts};
+use super::{Agent, Output, SlotInputs};
 
 impl Agent {
     /// The leases of its pods.
@@ -21,13 +21,13 @@ impl Agent {
     /// containers are gone, even if its slot is deleted or its policy changes.
     pub(super) fn lease_of(&mut self, now: Now, pod: &Pod) -> Option<Instant> {
         let uid = &pod.identity.uid;
-        let facts = pod.identity.slot.as_ref().and_then(|slot| self.facts.get(slot));
+        let inputs = pod.identity.slot.as_ref().and_then(|slot| self.inputs.get(slot));
         let keeps_lease = pod.is_stopping() && pod.may_be_running() && self.leases.until(uid).is_some();
-        match facts.filter(|facts| facts.template.is_ok()) {
-            Some(facts) if !facts.needs_lease && !keeps_lease => self.leases.exempt(now.mono, uid),
+        match inputs.filter(|inputs| inputs.template.is_ok()) {
+            Some(inputs) if !inputs.needs_lease && !keeps_lease => self.leases.exempt(now.mono, uid),
             _ if (pod.has_ended() || pod.is_halted()) && !pod.may_be_running() => self.leases.release(now.mono, uid),
-            Some(facts) if pod.admission == Admission::Admitted => {
-                self.leases.acquire(now.mono, uid, LeaseName::of(&facts.slot), &mut self.rng);
+            Some(inputs) if pod.admission == Admission::Admitted => {
+                self.leases.acquire(now.mono, uid, LeaseName::of(&inputs.slot), &mut self.rng);
             }
             _ => {}
         }
@@ -55,11 +55,11 @@ impl Agent {
         if let Some(pod) = self.pods.get(uid) {
             return pod.is_stopping();
         }
-        let has_it = |facts: &SlotFacts| {
-            let won = winner(&facts.values, &facts.bids).filter(|won| won.node == self.config.me);
-            won.is_some_and(|won| pod_uid(&self.config.cluster, &facts.slot, &won.write) == uid)
+        let has_it = |inputs: &SlotInputs| {
+            let won = winner(&inputs.values, &inputs.bids).filter(|won| won.node == self.config.me);
+            won.is_some_and(|won| pod_uid(&self.config.cluster, &inputs.slot, &won.write) == uid)
         };
-        self.caught_up && !self.facts.values().filter(|facts| facts.live).any(has_it)
+        self.caught_up && !self.inputs.values().filter(|inputs| inputs.live).any(has_it)
     }
 
     fn update_watchdog(&mut self, now: Now) {

@@ -82,7 +82,7 @@ pub struct AgentConfig {
 ///
 /// A slot concerns this node if a current value names it, places or displaces, or if [`Agent::knows`] it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SlotFacts {
+pub struct SlotInputs {
     /// The slot's or the ownerless pod's key.
     pub slot: ObjectKey,
     /// Whether it and all its owners live. If not, the rest does not matter.
@@ -124,7 +124,7 @@ pub enum Input {
     /// Some slots changed.
     Slots {
         /// The full new state of each changed slot that concerns this node.
-        changed: Vec<SlotFacts>,
+        changed: Vec<SlotInputs>,
         /// Slots that are not live any more, or do not concern this node any more.
         removed: Vec<ObjectKey>,
     },
@@ -248,7 +248,7 @@ pub struct Agent {
     tokens: u64,
     /// How often it was asked to sign all tokens again.
     signing_round: u64,
-    facts: BTreeMap<ObjectKey, SlotFacts>,
+    inputs: BTreeMap<ObjectKey, SlotInputs>,
     pods: BTreeMap<Arc<str>, Pod>,
     /// The pods of each slot that the state knows.
     pods_of: BTreeMap<ObjectKey, BTreeSet<Arc<str>>>,
@@ -294,7 +294,7 @@ impl Agent {
             seq: 0,
             tokens: 0,
             signing_round: 0,
-            facts: BTreeMap::new(),
+            inputs: BTreeMap::new(),
             pods: BTreeMap::new(),
             pods_of: BTreeMap::new(),
             strays: BTreeMap::new(),
@@ -374,7 +374,7 @@ impl Agent {
     /// Whether it has facts about a slot or runs a pod of it: then it must hear whatever becomes of it.
     #[must_use]
     pub fn knows(&self, slot: &ObjectKey) -> bool {
-        self.facts.contains_key(slot) || self.pods_of.contains_key(slot)
+        self.inputs.contains_key(slot) || self.pods_of.contains_key(slot)
     }
 
     /// Whether a pod of the slot serves here, and is not being stopped.
@@ -408,7 +408,7 @@ impl Agent {
 
     /// All slots that it has facts about, in the order of their keys.
     pub fn slots(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.facts.keys()
+        self.inputs.keys()
     }
 
     /// Whether an earlier incarnation of an ownerless pod is still here.
@@ -429,11 +429,12 @@ impl Agent {
 
     /// The slots whose pods start after other workloads or pods and have not begun: it must hear what becomes of those.
     pub fn slots_in_order(&self) -> impl Iterator<Item = &ObjectKey> {
-        let waits = move |facts: &&SlotFacts| {
-            (facts.awaited.is_some() || facts.template.as_ref().is_ok_and(|template| !template.start_after.is_empty()))
-                && self.pods_of(&facts.slot).filter_map(|uid| self.pods.get(uid)).any(Pod::is_to_begin)
+        let waits = move |inputs: &&SlotInputs| {
+            (inputs.awaited.is_some()
+                || inputs.template.as_ref().is_ok_and(|template| !template.start_after.is_empty()))
+                && self.pods_of(&inputs.slot).filter_map(|uid| self.pods.get(uid)).any(Pod::is_to_begin)
         };
-        self.facts.values().filter(waits).map(|facts| &facts.slot)
+        self.inputs.values().filter(waits).map(|inputs| &inputs.slot)
     }
 
     /// The slots of a namespace whose pods use a ConfigMap or a Secret, as far as it has facts about them.
@@ -442,11 +443,11 @@ impl Agent {
         namespace: &'a str,
         source: &'a SourceName,
     ) -> impl Iterator<Item = &'a ObjectKey> {
-        let uses = move |facts: &&SlotFacts| {
-            let names = facts.template.as_ref().is_ok_and(|template| template.sources.contains(source));
-            names && facts.slot.namespace() == Some(namespace)
+        let uses = move |inputs: &&SlotInputs| {
+            let names = inputs.template.as_ref().is_ok_and(|template| template.sources.contains(source));
+            names && inputs.slot.namespace() == Some(namespace)
         };
-        self.facts.values().filter(uses).map(|facts| &facts.slot)
+        self.inputs.values().filter(uses).map(|inputs| &inputs.slot)
     }
 
     /// Whether a pod of a namespace that is here, wanted or not, may use this folder of a claim that pods name so.
@@ -498,24 +499,24 @@ impl Agent {
         self.pods.is_empty()
     }
 
-    fn learn(&mut self, changed: Vec<SlotFacts>, removed: &[ObjectKey]) {
+    fn learn(&mut self, changed: Vec<SlotInputs>, removed: &[ObjectKey]) {
         for slot in removed {
-            self.facts.remove(slot);
+            self.inputs.remove(slot);
             self.decide_next.insert(slot.clone());
         }
-        for facts in changed.into_iter().filter(|_| !self.has_left) {
-            self.decide_next.insert(facts.slot.clone());
-            let is_news = |before: &SlotFacts| {
-                before.sources != facts.sources
-                    || before.added != facts.added
-                    || before.needs_lease != facts.needs_lease
-                    || before.gates_passed != facts.gates_passed
-                    || before.awaited != facts.awaited
+        for inputs in changed.into_iter().filter(|_| !self.has_left) {
+            self.decide_next.insert(inputs.slot.clone());
+            let is_news = |before: &SlotInputs| {
+                before.sources != inputs.sources
+                    || before.added != inputs.added
+                    || before.needs_lease != inputs.needs_lease
+                    || before.gates_passed != inputs.gates_passed
+                    || before.awaited != inputs.awaited
             };
-            if self.facts.get(&facts.slot).is_some_and(is_news) {
-                self.step_next.extend(self.pods_of.get(&facts.slot).into_iter().flatten().cloned());
+            if self.inputs.get(&inputs.slot).is_some_and(is_news) {
+                self.step_next.extend(self.pods_of.get(&inputs.slot).into_iter().flatten().cloned());
             }
-            self.facts.insert(facts.slot.clone(), facts);
+            self.inputs.insert(inputs.slot.clone(), inputs);
         }
     }
 
@@ -523,7 +524,7 @@ impl Agent {
         if std::mem::replace(&mut self.has_left, true) {
             return;
         }
-        self.decide_next.extend(std::mem::take(&mut self.facts).into_keys());
+        self.decide_next.extend(std::mem::take(&mut self.inputs).into_keys());
         let known: Vec<Arc<str>> = self.pods.keys().cloned().collect();
         for uid in known {
             self.with_pod(now, &uid, |pod, ctx| pod.stop("this node left the cluster", ctx));

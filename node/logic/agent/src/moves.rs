@@ -11,13 +11,13 @@ impl Agent {
     pub(super) fn time_move(&mut self, now: Now, slot: &ObjectKey) {
         let me = self.config.me;
         let is_leaving = self.shutdown_began.is_some() || self.fitness.gives_up;
-        if let Some(facts) = self.facts.get_mut(slot).filter(|_| is_leaving) {
+        if let Some(inputs) = self.inputs.get_mut(slot).filter(|_| is_leaving) {
             // No pod takes its slot back to a machine that shuts down or is unfit.
-            return facts.values.iter_mut().for_each(|value| value.placement.moves = true);
+            return inputs.values.iter_mut().for_each(|value| value.placement.moves = true);
         }
         let is_move = |value: &&mut Value| value.placement.moved().is_some_and(|from| from.node == me);
-        let facts = self.facts.get_mut(slot).filter(|_| self.pods_of.contains_key(slot));
-        let Some(value) = facts.and_then(|facts| facts.values.iter_mut().find(is_move)) else {
+        let inputs = self.inputs.get_mut(slot).filter(|_| self.pods_of.contains_key(slot));
+        let Some(value) = inputs.and_then(|inputs| inputs.values.iter_mut().find(is_move)) else {
             self.moves.remove(slot);
             return;
         };

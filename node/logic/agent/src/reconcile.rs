@@ -66,13 +66,13 @@ impl Agent {
     }
 
     fn decide_slot(&mut self, now: Now, slot: &ObjectKey) {
-        if self.facts.contains_key(slot) {
+        if self.inputs.contains_key(slot) {
             self.attach_strays(slot);
         }
         let uids: Vec<Arc<str>> = self.pods_of.get(slot).into_iter().flatten().cloned().collect();
-        if let Some(template) = self.facts.get(slot).and_then(|facts| facts.template.as_ref().ok().cloned()) {
+        if let Some(template) = self.inputs.get(slot).and_then(|inputs| inputs.template.as_ref().ok().cloned()) {
             for uid in &uids {
-                let added = self.facts.get(slot).and_then(|facts| facts.added.get(&**uid));
+                let added = self.inputs.get(slot).and_then(|inputs| inputs.added.get(&**uid));
                 if let Some(pod) = self.pods.get_mut(uid).filter(|pod| !pod.has_template()) {
                     added.into_iter().for_each(|added| pod.learn_added(added));
                     pod.learn_template(&template);
@@ -84,7 +84,7 @@ impl Agent {
                 }
             }
         }
-        let grace = self.facts.get(slot).map(|facts| facts.grace.clone()).unwrap_or_default();
+        let grace = self.inputs.get(slot).map(|inputs| inputs.grace.clone()).unwrap_or_default();
         for (uid, seconds) in grace {
             let given = Duration::from_secs(seconds.into());
             if self.pods.get_mut(&uid).is_some_and(|pod| pod.give_grace(given)) {
@@ -95,20 +95,20 @@ impl Agent {
         let ours: Vec<LocalPod> = contenders.map(|pod| self.ours(now, pod)).collect();
         self.time_move(now, slot);
         let before = self.bids.remove(slot).unwrap_or_default();
-        if self.facts.get(slot).is_some_and(|facts| facts.ends) {
+        if self.inputs.get(slot).is_some_and(|inputs| inputs.ends) {
             for uid in &uids {
                 self.with_pod(now, uid, |pod, ctx| pod.stop("marked for termination", ctx));
             }
             return;
         }
-        let verdict = decide(&self.config.me, &self.config.cluster, self.facts.get(slot), &ours, &before);
+        let verdict = decide(&self.config.me, &self.config.cluster, self.inputs.get(slot), &ours, &before);
         if !verdict.bids.is_empty() {
             self.bids.insert(slot.clone(), verdict.bids);
         }
         // The disk may be behind, and lack the value that placed a pod. Stopping is irreversible, so it waits for the peers' state.
         let may_be_stale =
-            !self.caught_up && self.facts.get(slot).is_some_and(|facts| facts.live && !facts.needs_lease);
-        let is_live = self.facts.get(slot).is_some_and(|facts| facts.live);
+            !self.caught_up && self.inputs.get(slot).is_some_and(|inputs| inputs.live && !inputs.needs_lease);
+        let is_live = self.inputs.get(slot).is_some_and(|inputs| inputs.live);
         let reason = if is_live { "replaced or evicted" } else { "deleted or scaled down" };
         for uid in verdict.stop.into_iter().filter(|_| !may_be_stale) {
             self.with_pod(now, &uid, |pod, ctx| pod.stop(reason, ctx));
@@ -120,12 +120,12 @@ impl Agent {
 
     /// Whether a pod has failed and stays for its logs. Only its template says that it has ended for good.
     fn is_kept(&self, slot: &ObjectKey, pod: &Pod) -> bool {
-        let facts = self.facts.get(slot).filter(|facts| facts.live && facts.kept.contains(&*pod.identity.uid));
+        let inputs = self.inputs.get(slot).filter(|inputs| inputs.live && inputs.kept.contains(&*pod.identity.uid));
         // One that has passed a limit fails before its containers have stopped.
         let has_failed = pod.has_ended() || pod.reported.as_ref().is_some_and(PodStatus::has_ended);
         // A concurrent value may still place it.
         let is_placed = |value: &Value| pod.identity.write == Some(value.write);
-        facts.is_some_and(|facts| !facts.values.iter().any(is_placed)) && (has_failed || !pod.has_template())
+        inputs.is_some_and(|inputs| !inputs.values.iter().any(is_placed)) && (has_failed || !pod.has_template())
     }
 
     /// Attaches pods that were discovered before their slot was known.
@@ -154,8 +154,8 @@ impl Agent {
     }
 
     fn start_pod(&mut self, now: Now, slot: &ObjectKey, write: &WriteId) {
-        let Some(facts) = self.facts.get(slot) else { return };
-        let template = facts.template.clone();
+        let Some(inputs) = self.inputs.get(slot) else { return };
+        let template = inputs.template.clone();
         let identity = self.identity(slot, write);
         let reason = "assigned to this node";
         tracing::debug!(namespace = %identity.namespace, pod = %identity.name, reason, "starting pod");
@@ -185,15 +185,15 @@ impl Agent {
         if self.must_halt(&pod) {
             pod.halt();
         }
-        let facts = pod.identity.slot.as_ref().and_then(|slot| self.facts.get(slot));
-        let sources = facts.map(|facts| facts.sources.clone()).unwrap_or_default();
-        if let Some(facts) = facts.filter(|facts| facts.template.is_ok()) {
-            pod.gates_passed = facts.gates_passed.contains(uid);
+        let inputs = pod.identity.slot.as_ref().and_then(|slot| self.inputs.get(slot));
+        let sources = inputs.map(|inputs| inputs.sources.clone()).unwrap_or_default();
+        if let Some(inputs) = inputs.filter(|inputs| inputs.template.is_ok()) {
+            pod.gates_passed = inputs.gates_passed.contains(uid);
         }
-        if let Some(added) = facts.and_then(|facts| facts.added.get(uid)) {
+        if let Some(added) = inputs.and_then(|inputs| inputs.added.get(uid)) {
             pod.learn_added(added);
         }
-        let (awaited, devices) = (facts.and_then(|facts| facts.awaited.clone()), self.devices_for(&pod));
+        let (awaited, devices) = (inputs.and_then(|inputs| inputs.awaited.clone()), self.devices_for(&pod));
         let lease_until = self.lease_of(now, &pod);
         let mut ctx = self.context(now);
         (ctx.sources, ctx.lease_until) = (sources, lease_until);

@@ -23,9 +23,9 @@ use skein_model::slot::pod_uid;
 use skein_model::status::{Bid, ContainerPhase, Phase};
 
 use super::fake::{World, facts, facts_of, node, slot, value, write};
-use super::{Input, SlotFacts};
+use super::{Input, SlotInputs};
 
-fn mine(n: u32) -> SlotFacts {
+fn mine(n: u32) -> SlotInputs {
     facts(n, vec![value(1, Some(1), None)])
 }
 
@@ -148,10 +148,10 @@ fn a_container_that_ends_is_restarted_in_place_with_growing_pauses() {
 fn a_pod_that_never_restarts_succeeds_or_fails() {
     for (code, phase) in [(0, Phase::Succeeded), (3, Phase::Failed)] {
         let mut world = World::ready();
-        let mut facts = mine(0);
-        let template = std::sync::Arc::make_mut(facts.template.as_mut().unwrap());
+        let mut inputs = mine(0);
+        let template = std::sync::Arc::make_mut(inputs.template.as_mut().unwrap());
         template.spec.restart_policy = skein_model::objects::pod::RestartPolicy::Never;
-        world.learn(facts.clone());
+        world.learn(inputs.clone());
         world.work();
         world.end(&id(0, 1, 0), code);
         world.pass(1000);
@@ -162,7 +162,7 @@ fn a_pod_that_never_restarts_succeeds_or_fails() {
         };
         assert_eq!(exit, code);
         world.runtime.containers.clear();
-        world.restart(vec![facts]);
+        world.restart(vec![inputs]);
         world.pass(1000);
         assert_eq!(
             (world.report().phase, world.running().len()),
@@ -182,9 +182,9 @@ fn a_container_that_ends_well_has_done_so_even_if_the_kernel_killed_a_process_of
         (OnFailure, 137, Phase::Running),
     ] {
         let mut world = World::ready();
-        let mut facts = mine(0);
-        std::sync::Arc::make_mut(facts.template.as_mut().unwrap()).spec.restart_policy = policy;
-        world.learn(facts);
+        let mut inputs = mine(0);
+        std::sync::Arc::make_mut(inputs.template.as_mut().unwrap()).spec.restart_policy = policy;
+        world.learn(inputs);
         world.work();
         let exit = world.runtime.end(&id(0, 1, 0), code, world.now.wall_ms).unwrap();
         let exit = Exit { oom_killed: true, ..exit };
@@ -267,14 +267,14 @@ fn an_engine_that_fails_to_stop_and_remove_is_asked_again() {
 fn a_restarted_daemon_touches_no_container_of_a_pod_that_is_wanted() {
     let mut world = World::ready();
     let probed = json!([{"name": "web", "image": "web:1", "readinessProbe": {"tcpSocket": {"port": 80}}}]);
-    let facts = facts_of(0, vec![value(1, Some(1), None)], &probed);
-    world.learn(facts.clone());
+    let inputs = facts_of(0, vec![value(1, Some(1), None)], &probed);
+    world.learn(inputs.clone());
     world.work();
     world.end(&id(0, 1, 0), 1);
     world.work();
     let before = (world.report().clone(), world.runtime.containers.clone());
     assert!(before.0.ready);
-    world.restart(vec![facts]);
+    world.restart(vec![inputs]);
     world.carry_out(0, true);
     assert_eq!(world.report(), &before.0, "not even its readiness changes");
     world.pass(1000);
@@ -485,7 +485,7 @@ fn why_a_pod_does_not_become_ready_is_reported_from_the_first_failure_on_and_not
 #[test]
 fn a_pod_without_an_owner_is_one_pod_whichever_value_placed_it() {
     let key = ObjectKey::root(&Kind::new("Namespace"), "shop", 1).child(&Kind::new("Pod"), "solo", 1);
-    let solo = |values| SlotFacts { slot: key.clone(), ..facts(0, values) };
+    let solo = |values| SlotInputs { slot: key.clone(), ..facts(0, values) };
     let mut world = World::ready();
     world.learn(solo(vec![value(1, Some(1), None)]));
     world.work();
@@ -541,7 +541,7 @@ fn events_of_containers_that_nobody_knows_change_nothing() {
 
 #[test]
 fn a_pod_waits_for_its_template_and_a_running_one_does_not_care() {
-    let unknown = || SlotFacts { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..mine(0) };
+    let unknown = || SlotInputs { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..mine(0) };
     let mut world = World::ready();
     world.learn(unknown());
     world.work();

@@ -20,9 +20,9 @@ impl Agent {
 
     pub(super) fn must_halt(&self, pod: &Pod) -> bool {
         let Some(began) = self.shutdown_began else { return false };
-        let facts = pod.identity.slot.as_ref().and_then(|slot| self.facts.get(slot));
+        let inputs = pod.identity.slot.as_ref().and_then(|slot| self.inputs.get(slot));
         let is_replaced =
-            facts.is_some_and(|facts| facts.values.iter().all(|value| value.placement.node != Some(self.config.me)));
+            inputs.is_some_and(|inputs| inputs.values.iter().all(|value| value.placement.node != Some(self.config.me)));
         let limit = if is_replaced && !pod.is_stopping() { SERVES_FOR } else { REPLACED_WITHIN };
         // The leader replaces a pod that does not run, so it must not start now.
         self.now.since(began) >= limit || !pod.may_be_running()

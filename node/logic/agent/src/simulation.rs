@@ -14,7 +14,7 @@ use skein_model::slot::{Value, pod_uid, winner};
 use skein_model::status::Bid;
 
 use super::fake::{CLUSTER, World, facts, node, slot, value, write};
-use super::{Input, SlotFacts};
+use super::{Input, SlotInputs};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -58,12 +58,12 @@ fn the_value(n: u8) -> Value {
     value(n, on(n), displaces)
 }
 
-fn the_facts(n: u32, values: &BTreeSet<u8>, ready: &BTreeSet<u8>, bids: bool) -> SlotFacts {
-    let mut facts = facts(n, values.iter().map(|n| the_value(*n)).collect());
-    facts.ready = ready.iter().map(|n| write(*n)).collect();
+fn the_facts(n: u32, values: &BTreeSet<u8>, ready: &BTreeSet<u8>, bids: bool) -> SlotInputs {
+    let mut inputs = facts(n, values.iter().map(|n| the_value(*n)).collect());
+    inputs.ready = ready.iter().map(|n| write(*n)).collect();
     if n == 2 {
         // Something has to come before its container.
-        facts.template = PodTemplateSpec::of(&json!({"spec": {
+        inputs.template = PodTemplateSpec::of(&json!({"spec": {
             "terminationGracePeriodSeconds": 3,
             "volumes": [{"name": "v", "emptyDir": {}}],
             "initContainers": [{"name": "init", "image": "web:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
@@ -71,17 +71,17 @@ fn the_facts(n: u32, values: &BTreeSet<u8>, ready: &BTreeSet<u8>, bids: bool) ->
         }}))
         .map(Arc::new);
     }
-    let theirs = facts.values.iter().filter_map(|value| {
+    let theirs = inputs.values.iter().filter_map(|value| {
         let displaced = value.placement.displaces.filter(|displaced| displaced.node == node(2) && bids)?;
         Some((node(2), Bid { slot: slot(n), against: value.write, kept: displaced.write }))
     });
-    facts.bids = theirs.collect();
-    facts
+    inputs.bids = theirs.collect();
+    inputs
 }
 
 struct Run {
     world: World,
-    facts: BTreeMap<ObjectKey, SlotFacts>,
+    inputs: BTreeMap<ObjectKey, SlotInputs>,
 }
 
 impl Run {
@@ -89,7 +89,7 @@ impl Run {
         match step {
             Step::Facts { slot, values, ready, bids } => self.learn(the_facts(slot, &values, &ready, bids)),
             Step::Gone(n) => {
-                self.facts.remove(&slot(n));
+                self.inputs.remove(&slot(n));
                 self.world.give(Input::Slots { changed: Vec::new(), removed: vec![slot(n)] });
             }
             Step::Late => {
@@ -117,30 +117,30 @@ impl Run {
                 for _ in 0..done {
                     self.world.runtime.carry_out(0, true, wall_ms);
                 }
-                let known = self.facts.values().filter(|_| !behind);
+                let known = self.inputs.values().filter(|_| !behind);
                 self.world.restart(known.cloned().collect());
             }
             Step::Reboot { behind } => {
-                let known = self.facts.values().filter(|_| !behind);
+                let known = self.inputs.values().filter(|_| !behind);
                 self.world.reboot(known.cloned().collect());
             }
         }
     }
 
-    fn learn(&mut self, facts: SlotFacts) {
-        self.facts.insert(facts.slot.clone(), facts.clone());
-        self.world.learn(facts);
+    fn learn(&mut self, inputs: SlotInputs) {
+        self.inputs.insert(inputs.slot.clone(), inputs.clone());
+        self.world.learn(inputs);
     }
 
     /// The pods that are to run here in the end.
     fn wanted(&self) -> BTreeSet<String> {
-        let won = |facts: &SlotFacts| {
-            let own = self.world.bids.iter().filter(|bid| bid.slot == facts.slot).map(|bid| (node(1), bid.clone()));
-            let bids: Vec<(NodeId, Bid)> = facts.bids.iter().cloned().chain(own).collect();
-            let won = winner(&facts.values, &bids).filter(|won| won.node == node(1))?;
-            Some(pod_uid(&CLUSTER, &facts.slot, &won.write))
+        let won = |inputs: &SlotInputs| {
+            let own = self.world.bids.iter().filter(|bid| bid.slot == inputs.slot).map(|bid| (node(1), bid.clone()));
+            let bids: Vec<(NodeId, Bid)> = inputs.bids.iter().cloned().chain(own).collect();
+            let won = winner(&inputs.values, &bids).filter(|won| won.node == node(1))?;
+            Some(pod_uid(&CLUSTER, &inputs.slot, &won.write))
         };
-        self.facts.values().filter_map(won).collect()
+        self.inputs.values().filter_map(won).collect()
     }
 }
 
@@ -151,15 +151,15 @@ proptest! {
     fn exactly_the_wanted_containers_run_in_the_end_and_then_it_is_quiet(
         steps in proptest::collection::vec(step(), 1..60),
     ) {
-        let mut run = Run { world: World::ready(), facts: BTreeMap::new() };
+        let mut run = Run { world: World::ready(), inputs: BTreeMap::new() };
         steps.into_iter().for_each(|step| run.step(step));
         while !run.world.runtime.late.is_empty() {
             run.step(Step::Late);
         }
         // The others' pods all become ready, so that nothing has to run on for them.
-        for mut facts in run.facts.clone().into_values() {
-            facts.ready = (0..9).map(write).collect();
-            run.learn(facts);
+        for mut inputs in run.inputs.clone().into_values() {
+            inputs.ready = (0..9).map(write).collect();
+            run.learn(inputs);
         }
         run.world.pass(3_600_000);
         let running: Vec<String> = run.world.runtime.running().iter().map(|id| id.uid.to_string()).collect();
@@ -171,8 +171,8 @@ proptest! {
         prop_assert!(volumes.is_subset(&run.wanted()));
         prop_assert_eq!(run.world.agent.poll_timeout(), None);
         let event_count = run.world.events.len();
-        for facts in run.facts.clone().into_values() {
-            run.world.learn(facts);
+        for inputs in run.inputs.clone().into_values() {
+            run.world.learn(inputs);
         }
         prop_assert!(run.world.runtime.asked.is_empty());
         prop_assert_eq!(run.world.events.len(), event_count);
@@ -185,7 +185,7 @@ proptest! {
     ) {
         // Value 1 runs here and is ready. It survives any merge while no other pod of the slot is ready, unless it was deleted: then no
         // displacing value is left.
-        let mut run = Run { world: World::ready(), facts: BTreeMap::new() };
+        let mut run = Run { world: World::ready(), inputs: BTreeMap::new() };
         run.learn(the_facts(0, &[1].into(), &BTreeSet::new(), false));
         run.world.work();
         let mut merged = values.clone();
@@ -195,7 +195,7 @@ proptest! {
         run.learn(the_facts(0, &merged, &BTreeSet::new(), false));
         for (which, ms) in answers {
             let serves = run.world.reports.values().any(|report| report.ready && report.stopping_since_ms == 0);
-            let waits = winner(&run.facts[&slot(0)].values, &[]).is_none();
+            let waits = winner(&run.inputs[&slot(0)].values, &[]).is_none();
             prop_assert!(serves || waits);
             run.step(Step::Answer { which, works: true });
             run.step(Step::Pass(ms));

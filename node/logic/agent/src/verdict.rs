@@ -22,7 +22,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_model::slot::{Displaced, Winner, pod_uid, winner};
 use skein_model::status::Bid;
 
-use super::SlotFacts;
+use super::SlotInputs;
 
 /// A local pod that fills or filled the slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,27 +50,27 @@ pub struct Verdict {
     pub bids: BTreeSet<Bid>,
 }
 
-/// Decides what runs in a slot. `facts` is `None` when it is not known to the state; `bids` are those made before.
+/// Decides what runs in a slot. `inputs` is `None` when it is not known to the state; `bids` are those made before.
 #[must_use]
 pub fn decide(
     me: &NodeId,
     cluster: &ClusterId,
-    facts: Option<&SlotFacts>,
+    inputs: Option<&SlotInputs>,
     ours: &[LocalPod],
     bids: &BTreeSet<Bid>,
 ) -> Verdict {
-    let Some(facts) = facts.filter(|facts| facts.live) else {
+    let Some(inputs) = inputs.filter(|inputs| inputs.live) else {
         return Verdict { stop: ours.iter().map(|pod| pod.uid.clone()).collect(), ..Verdict::default() };
     };
-    let bench = SlotContext { me, cluster, facts };
+    let bench = SlotContext { me, cluster, inputs };
     let bids: BTreeSet<Bid> = ours.iter().flat_map(|pod| bench.bids_of(pod, bids)).collect();
-    let others = facts.bids.iter().filter(|(node, _)| node != me).cloned();
+    let others = inputs.bids.iter().filter(|(node, _)| node != me).cloned();
     let all: Vec<(NodeId, Bid)> = others.chain(bids.iter().map(|bid| (*me, bid.clone()))).collect();
-    let won = winner(&facts.values, &all);
-    let won_uid = won.filter(|won| won.node == *me).map(|won| pod_uid(cluster, &facts.slot, &won.write));
+    let won = winner(&inputs.values, &all);
+    let won_uid = won.filter(|won| won.node == *me).map(|won| pod_uid(cluster, &inputs.slot, &won.write));
     let won_ready = won.is_some_and(|won| match &won_uid {
         Some(uid) => ours.iter().any(|pod| *pod.uid == **uid && pod.ready && !pod.stopping),
-        None => facts.ready.contains(&won.write),
+        None => inputs.ready.contains(&won.write),
     });
     let is_winner = |pod: &LocalPod| won_uid.as_deref() == Some(&*pod.uid);
     let goes_on = |pod: &LocalPod| is_winner(pod) || (!won_ready && won.is_some() && bench.lingers(pod, &bids));
@@ -84,25 +84,25 @@ pub fn decide(
 struct SlotContext<'a> {
     me: &'a NodeId,
     cluster: &'a ClusterId,
-    facts: &'a SlotFacts,
+    inputs: &'a SlotInputs,
 }
 
 impl SlotContext<'_> {
     /// Whether a current value is this pod.
     fn is_current(&self, pod: &LocalPod) -> bool {
-        let mut own = self.facts.values.iter().filter(|value| value.placement.node == Some(*self.me));
-        own.any(|value| pod_uid(self.cluster, &self.facts.slot, &value.write) == *pod.uid)
+        let mut own = self.inputs.values.iter().filter(|value| value.placement.node == Some(*self.me));
+        own.any(|value| pod_uid(self.cluster, &self.inputs.slot, &value.write) == *pod.uid)
     }
 
     /// Only a deletion gives a pod a grace period.
     fn is_deleted(&self, pod: &LocalPod) -> bool {
-        self.facts.grace.contains_key(&pod.uid)
+        self.inputs.grace.contains_key(&pod.uid)
     }
 
     /// Whether this is the pod that a value displaced. Only the uid counts: other nodes find a bidding pod by the uid derived from the
     /// value, and would never see another pod with that value's label as ready.
     fn is(&self, pod: &LocalPod, displaced: &Displaced) -> bool {
-        displaced.node == *self.me && pod_uid(self.cluster, &self.facts.slot, &displaced.write) == *pod.uid
+        displaced.node == *self.me && pod_uid(self.cluster, &self.inputs.slot, &displaced.write) == *pod.uid
     }
 
     /// The bids that this pod makes: it was given up for lost and was ready when that was learned, or it has bid
@@ -111,9 +111,9 @@ impl SlotContext<'_> {
         if pod.stopping || !pod.started || self.is_current(pod) || self.is_deleted(pod) {
             return BTreeSet::new();
         }
-        let named = self.facts.values.iter().filter_map(|value| {
+        let named = self.inputs.values.iter().filter_map(|value| {
             let displaced = value.placement.displaces.filter(|displaced| self.is(pod, displaced))?;
-            let bid = Bid { slot: self.facts.slot.clone(), against: value.write, kept: displaced.write };
+            let bid = Bid { slot: self.inputs.slot.clone(), against: value.write, kept: displaced.write };
             ((pod.ready && !value.placement.moves) || before.contains(&bid)).then_some(bid)
         });
         named.collect()
@@ -122,7 +122,7 @@ impl SlotContext<'_> {
     /// Whether an unwanted pod keeps running until its replacement is ready.
     fn lingers(&self, pod: &LocalPod, bids: &BTreeSet<Bid>) -> bool {
         // It would withhold the lease from its replacement.
-        if pod.stopping || !pod.started || self.facts.needs_lease || injected::is(Bug::LoserStopsAtOnce) {
+        if pod.stopping || !pod.started || self.inputs.needs_lease || injected::is(Bug::LoserStopsAtOnce) {
             return false;
         }
         if self.is_current(pod) {
@@ -134,9 +134,9 @@ impl SlotContext<'_> {
         });
         // After further replacements no value names this pod, yet it may be the only one serving. A value that displaces nothing means that
         // the pod was deleted on purpose.
-        let refill = self.facts.values.iter().any(|value| value.placement.displaces.is_some());
+        let refill = self.inputs.values.iter().any(|value| value.placement.displaces.is_some());
         let may_serve = pod.ready || pod.is_readiness_unknown;
-        by_bid || (refill && may_serve && !self.facts.has_finished && !self.is_deleted(pod))
+        by_bid || (refill && may_serve && !self.inputs.has_finished && !self.is_deleted(pod))
     }
 
     /// Whether to start the winner here. A bid implies that its pod already exists.
@@ -159,8 +159,8 @@ mod tests {
         LocalPod { uid, started, ready, is_readiness_unknown: false, stopping: false }
     }
 
-    fn decided(facts: &SlotFacts, ours: &[LocalPod]) -> Verdict {
-        decide(&node(1), &CLUSTER, Some(facts), ours, &BTreeSet::new())
+    fn decided(inputs: &SlotInputs, ours: &[LocalPod]) -> Verdict {
+        decide(&node(1), &CLUSTER, Some(inputs), ours, &BTreeSet::new())
     }
 
     fn bid(against: u8, kept: u8) -> Bid {
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_pod_that_was_replaced_twice_stops_when_its_successor_has_finished() {
-        let finished = SlotFacts { has_finished: true, ..facts(0, vec![value(6, Some(3), Some((2, 5)))]) };
+        let finished = SlotInputs { has_finished: true, ..facts(0, vec![value(6, Some(3), Some((2, 5)))]) };
         assert_eq!(decided(&finished, &[ours(4, true, true)]).stop.len(), 1);
     }
 

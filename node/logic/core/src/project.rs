@@ -1,7 +1,7 @@
 //! The projection: renders Kubernetes API objects from stored objects, reports and node liveness.
 //!
 //! Updates are incremental. Each API object comes from one *unit* (a stored object, a slot, a node, a node's events), and
-//! `facts` maps a change to the units it affects. Peers with the same state and the same live nodes render the same
+//! `indexes` maps a change to the units it affects. Peers with the same state and the same live nodes render the same
 //! objects, except for local observations: when a node was lost, and terminating pods whose template is gone. The
 //! submodules render one kind each; watches, tables and versions belong to the API.
 
@@ -27,9 +27,9 @@ mod copies;
 mod custom;
 mod endpoints;
 mod event;
-mod facts;
 mod generation;
 mod held;
+mod indexes;
 mod makers;
 mod metadata;
 mod network;
@@ -49,7 +49,7 @@ mod workload;
 #[cfg(test)]
 mod tests;
 
-use facts::Facts;
+use indexes::Indexes;
 
 use crate::node::{agreed_since_ms, predates};
 
@@ -93,7 +93,7 @@ pub struct Projection {
     shown: BTreeMap<ApiRef, Vec<Offer>>,
     /// What each unit offers. Most offer one object, for which a set would take ten times the memory.
     made: BTreeMap<Unit, Box<[ApiRef]>>,
-    facts: Facts,
+    indexes: Indexes,
     due: BTreeSet<(u64, Unit)>,
     due_of: BTreeMap<Unit, u64>,
     /// Objects with missing external values or concurrent bodies, and the deadline for each.
@@ -230,21 +230,21 @@ impl Projection {
 
     /// Applies the store's changes and current liveness. Returns the changes visible to clients.
     pub fn refresh(&mut self, sources: &Sources<'_>, changes: &BTreeSet<StoreChange>) -> Vec<ProjectedChange> {
-        let mut open = self.facts.take_in(sources, changes);
+        let mut open = self.indexes.take_in(sources, changes);
         while self.due.first().is_some_and(|(at, _)| *at <= sources.wall_ms) {
             open.extend(self.due.pop_first().map(|(_, unit)| unit));
         }
         let mut before: BTreeMap<ApiRef, Option<Arc<Rendered>>> = BTreeMap::new();
         while let Some(unit) = open.pop_first() {
             let mut made = match &unit {
-                Unit::Node(node) => self.facts.render_node(sources, node, self.shown_by(&unit).first()),
+                Unit::Node(node) => self.indexes.render_node(sources, node, self.shown_by(&unit).first()),
                 Unit::Events(node) => {
                     self.show_events(sources, node, &mut before);
                     continue;
                 }
                 Unit::Pods(slot) => {
                     let before = self.shown_by(&unit);
-                    self.facts.render_pods(sources, slot, &before, &mut open)
+                    self.indexes.render_pods(sources, slot, &before, &mut open)
                 }
                 // These follow from others, see below.
                 Unit::Endpoints(_) | Unit::Slice(..) => continue,
@@ -254,10 +254,10 @@ impl Projection {
                         self.put_deferred(sources, object, &mut before);
                         continue;
                     }
-                    let (made, due_ms) = self.facts.render_object(sources, key);
+                    let (made, due_ms) = self.indexes.render_object(sources, key);
                     self.set_due(&unit, due_ms);
                     let built_in = stored::built_in(sources, key, &self.built_in);
-                    made.into_iter().chain(self.facts.given(sources, key)).chain(built_in).collect()
+                    made.into_iter().chain(self.indexes.given(sources, key)).chain(built_in).collect()
                 }
             };
             if let Unit::Object(key) | Unit::Pods(key) = &unit {

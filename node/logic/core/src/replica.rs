@@ -41,8 +41,8 @@ const RESTART_AFTER: Duration = Duration::from_secs(2);
 /// How long a volume that is over may take to be unmounted. On a full disk that never ends, and the volume must go all the more.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What one step decides by.
-pub(crate) struct Facts<'a> {
+/// The inputs to one step of a replica.
+pub(crate) struct ReplicaInputs<'a> {
     pub(crate) me: NodeId,
     pub(crate) name: &'a str,
     pub(crate) now: Instant,
@@ -202,41 +202,41 @@ impl Replica {
     }
 
     /// Updates the order, and returns what to propose. The caller reports the outcome to [`Replica::decided`].
-    pub(crate) fn step(&mut self, facts: &Facts<'_>, rng: &mut Rng) -> Option<Proposal> {
+    pub(crate) fn step(&mut self, inputs: &ReplicaInputs<'_>, rng: &mut Rng) -> Option<Proposal> {
         self.wake = None;
         self.is_missing = false;
-        self.note_failures(facts);
-        self.note_doubt(facts);
+        self.note_failures(inputs);
+        self.note_doubt(inputs);
         if let Order::Serve(service) = &mut self.order {
             // Also while a proposal is open: a pod whose lease has ended cannot die before its flush fails.
-            service.is_leased = facts.usage == Usage::Leased;
-            service.is_restarting = facts.has_extended_leases;
+            service.is_leased = inputs.usage == Usage::Leased;
+            service.is_restarting = inputs.has_extended_leases;
         }
         let is_serving = matches!(self.order, Order::Serve(_));
-        self.serving_since = is_serving.then(|| self.serving_since.unwrap_or(facts.now));
-        let is_new = self.serving_since.is_some_and(|since| !self.has_come(facts.now, since + primary::CONNECT_TIME));
-        let is_uncompared = !self.is_compared(facts.observed)
-            && self.serving_since.is_some_and(|since| !self.has_come(facts.now, since + primary::COMPARE_TIME));
+        self.serving_since = is_serving.then(|| self.serving_since.unwrap_or(inputs.now));
+        let is_new = self.serving_since.is_some_and(|since| !self.has_come(inputs.now, since + primary::CONNECT_TIME));
+        let is_uncompared = !self.is_compared(inputs.observed)
+            && self.serving_since.is_some_and(|since| !self.has_come(inputs.now, since + primary::COMPARE_TIME));
         let is_discarding = matches!(self.order, Order::Delete(_) | Order::SetAside);
-        if is_discarding && facts.observed.state != CopyState::Absent {
+        if is_discarding && inputs.observed.state != CopyState::Absent {
             return None;
         }
-        let proposal = match &facts.volume.record {
-            None => self.create(facts),
+        let proposal = match &inputs.volume.record {
+            None => self.create(inputs),
             Some(record) => {
-                self.stop_if_over(facts, record);
+                self.stop_if_over(inputs, record);
                 match &mut self.order {
                     // Until the outcome is known, the required copies must stay those that the proposal was made for.
                     Order::Serve(_) if self.open.is_some() => None,
                     Order::Serve(service) => {
-                        let waits_for = |node: &NodeId| self.is_doubted || (is_new && facts.alive.contains(node));
-                        primary::step(service, facts, record, &waits_for, is_uncompared, rng)
+                        let waits_for = |node: &NodeId| self.is_doubted || (is_new && inputs.alive.contains(node));
+                        primary::step(service, inputs, record, &waits_for, is_uncompared, rng)
                     }
-                    _ => self.follow(facts, record),
+                    _ => self.follow(inputs, record),
                 }
             }
         };
-        let proposal = proposal.filter(|_| self.open.is_none() && self.has_come(facts.now, self.pause_until))?;
+        let proposal = proposal.filter(|_| self.open.is_none() && self.has_come(inputs.now, self.pause_until))?;
         self.open = Some(proposal.clone());
         Some(proposal)
     }
@@ -256,15 +256,15 @@ impl Replica {
         }
     }
 
-    fn note_doubt(&mut self, facts: &Facts<'_>) {
-        let Facts { me, observed, .. } = *facts;
-        let Some(record) = &facts.volume.record else { return };
+    fn note_doubt(&mut self, inputs: &ReplicaInputs<'_>) {
+        let ReplicaInputs { me, observed, .. } = *inputs;
+        let Some(record) = &inputs.volume.record else { return };
         let links = observed.serving.iter().flat_map(|serving| &serving.links);
         self.has_been_compared |=
             links.into_iter().any(|(node, link)| record.whole.contains(node) && matches!(link, Link::Synced(_)));
-        let has_other = record.whole.iter().any(|node| *node != me && !(facts.has_left)(node));
+        let has_other = record.whole.iter().any(|node| *node != me && !(inputs.has_left)(node));
         let is_whole = record.whole.contains(&me) && observed.state != CopyState::Absent;
-        self.is_doubted = facts.is_distrusted && is_whole && has_other && !self.is_compared(observed);
+        self.is_doubted = inputs.is_distrusted && is_whole && has_other && !self.is_compared(observed);
     }
 
     fn is_compared(&self, observed: &Observed) -> bool {
@@ -272,42 +272,42 @@ impl Replica {
     }
 
     /// Makes the first copy where it is needed, then proposes the record.
-    fn create(&mut self, facts: &Facts<'_>) -> Option<Proposal> {
-        let Facts { volume, observed, .. } = facts;
+    fn create(&mut self, inputs: &ReplicaInputs<'_>) -> Option<Proposal> {
+        let ReplicaInputs { volume, observed, .. } = inputs;
         if volume.stored.is_some() || matches!(self.order, Order::Serve(_)) {
             return None;
         }
-        let is_needed = facts.usage >= Usage::Wanted || (volume.is_snapshot() && volume.note.count > 0);
-        let has_content = (volume.source == Source::Empty && !volume.is_snapshot()) || facts.source.is_some();
+        let is_needed = inputs.usage >= Usage::Wanted || (volume.is_snapshot() && volume.note.count > 0);
+        let has_content = (volume.source == Source::Empty && !volume.is_snapshot()) || inputs.source.is_some();
         self.order = match observed.state {
             CopyState::Absent if is_needed && has_content => {
-                Order::Create { bytes: volume.bytes, from: facts.source.cloned() }
+                Order::Create { bytes: volume.bytes, from: inputs.source.cloned() }
             }
             _ => Order::Keep,
         };
         // A copy that has seen an epoch has a record, which is still to arrive.
         (observed.state == CopyState::Complete && observed.epoch == 0).then(|| Proposal {
-            record: Record::first(facts.me, observed.origin, observed.bytes),
+            record: Record::first(inputs.me, observed.origin, observed.bytes),
             then: Then::Nothing,
             transition: None,
         })
     }
 
     /// Ends a service that has failed, was taken over, or has nothing left to do.
-    fn stop_if_over(&mut self, facts: &Facts<'_>, record: &Record) {
+    fn stop_if_over(&mut self, inputs: &ReplicaInputs<'_>, record: &Record) {
         let Order::Serve(Service { epoch, .. }) = self.order else { return };
-        let serving = facts.observed.serving.as_ref().filter(|serving| serving.service.epoch == epoch);
-        let is_deposed = record.epoch > epoch || (record.epoch == epoch && record.primary != facts.me);
+        let serving = inputs.observed.serving.as_ref().filter(|serving| serving.service.epoch == epoch);
+        let is_deposed = record.epoch > epoch || (record.epoch == epoch && record.primary != inputs.me);
         if serving.is_some_and(|serving| serving.has_failed) {
-            (self.order, self.pause_until) = (Order::Keep, facts.now + RESTART_AFTER);
-        } else if is_deposed || (!needs_service(facts, record) && self.open.is_none()) {
+            (self.order, self.pause_until) = (Order::Keep, inputs.now + RESTART_AFTER);
+        } else if is_deposed || (!needs_service(inputs, record) && self.open.is_none()) {
             self.order = Order::Keep;
         }
     }
 
     /// The part of a node that does not serve.
-    fn follow(&mut self, facts: &Facts<'_>, record: &Record) -> Option<Proposal> {
-        let Facts { me, observed, .. } = *facts;
+    fn follow(&mut self, inputs: &ReplicaInputs<'_>, record: &Record) -> Option<Proposal> {
+        let ReplicaInputs { me, observed, .. } = *inputs;
         let has_copy = observed.state != CopyState::Absent;
         let is_other_data =
             observed.epoch > 0 && observed.origin != record.origin && observed.state != CopyState::Partial;
@@ -324,14 +324,14 @@ impl Replica {
         if observed.serving.is_some() {
             return None;
         }
-        if let Some((promotion, reason)) = self.promotion(facts, record) {
+        if let Some((promotion, reason)) = self.promotion(inputs, record) {
             return Some(Proposal {
                 record: promotion,
                 then: Then::Serve,
                 transition: Some(Transition::Promoted(reason)),
             });
         }
-        if self.has_unknown_epoch(facts, record) {
+        if self.has_unknown_epoch(inputs, record) {
             // Until the primary is above it, this copy refuses it, and the two are never compared.
             return Some(Proposal {
                 record: Record { epoch: observed.epoch, ..record.next() },
@@ -340,9 +340,9 @@ impl Replica {
             });
         }
         // While no whole copy is in sight, a stale one may be all that is left.
-        let is_safe_elsewhere = record.whole.iter().any(|node| *node != me && facts.alive.contains(node));
+        let is_safe_elsewhere = record.whole.iter().any(|node| *node != me && inputs.alive.contains(node));
         let mut next = record.next();
-        let is_falsely_whole = self.is_falsely_whole(facts, record);
+        let is_falsely_whole = self.is_falsely_whole(inputs, record);
         self.is_missing = is_falsely_whole && is_lost && !is_safe_elsewhere;
         if is_falsely_whole && is_safe_elsewhere {
             next.whole.remove(&me);
@@ -364,48 +364,48 @@ impl Replica {
     }
 
     /// Whether this copy has for a while been in an epoch that the record has not reached. The decisions that led there were lost.
-    fn has_unknown_epoch(&mut self, facts: &Facts<'_>, record: &Record) -> bool {
-        let is_ahead = facts.observed.epoch > record.epoch && facts.observed.origin == record.origin;
-        self.ahead_since = is_ahead.then(|| self.ahead_since.unwrap_or(facts.now));
-        self.ahead_since.is_some_and(|since| self.has_come(facts.now, since + RESIGN_AFTER))
+    fn has_unknown_epoch(&mut self, inputs: &ReplicaInputs<'_>, record: &Record) -> bool {
+        let is_ahead = inputs.observed.epoch > record.epoch && inputs.observed.origin == record.origin;
+        self.ahead_since = is_ahead.then(|| self.ahead_since.unwrap_or(inputs.now));
+        self.ahead_since.is_some_and(|since| self.has_come(inputs.now, since + RESIGN_AFTER))
     }
 
     /// Whether the record has called this node whole for a while, though its disk has lost or damaged the copy.
-    fn is_falsely_whole(&mut self, facts: &Facts<'_>, record: &Record) -> bool {
-        let is_sound = facts.observed.state == CopyState::Complete && facts.observed.origin == record.origin;
-        let is_false = record.whole.contains(&facts.me) && !is_sound;
-        self.unusable_since = is_false.then(|| self.unusable_since.unwrap_or(facts.now));
-        self.unusable_since.is_some_and(|since| self.has_come(facts.now, since + RESIGN_AFTER))
+    fn is_falsely_whole(&mut self, inputs: &ReplicaInputs<'_>, record: &Record) -> bool {
+        let is_sound = inputs.observed.state == CopyState::Complete && inputs.observed.origin == record.origin;
+        let is_false = record.whole.contains(&inputs.me) && !is_sound;
+        self.unusable_since = is_false.then(|| self.unusable_since.unwrap_or(inputs.now));
+        self.unusable_since.is_some_and(|since| self.has_come(inputs.now, since + RESIGN_AFTER))
     }
 
     /// The record after this node's promotion and the reason for it, if it should become the primary now.
-    fn promotion(&mut self, facts: &Facts<'_>, record: &Record) -> Option<(Record, &'static str)> {
-        let Facts { me, observed, volume, .. } = *facts;
-        let is_missing = !facts.alive.contains(&record.primary);
-        self.primary_missing_since = is_missing.then(|| self.primary_missing_since.unwrap_or(facts.now));
+    fn promotion(&mut self, inputs: &ReplicaInputs<'_>, record: &Record) -> Option<(Record, &'static str)> {
+        let ReplicaInputs { me, observed, volume, .. } = *inputs;
+        let is_missing = !inputs.alive.contains(&record.primary);
+        self.primary_missing_since = is_missing.then(|| self.primary_missing_since.unwrap_or(inputs.now));
         if !matches!(observed.state, CopyState::Complete | CopyState::Damaged) || observed.origin != record.origin {
             return None;
         }
-        let is_wanted = facts.usage >= Usage::Wanted;
-        let mut promotion = record.promoting(me, observed.epoch.max(facts.least_epoch), is_wanted);
+        let is_wanted = inputs.usage >= Usage::Wanted;
+        let mut promotion = record.promoting(me, observed.epoch.max(inputs.least_epoch), is_wanted);
         // A damaged copy is better than none.
         let is_whole = record.whole.contains(&me) && (observed.state == CopyState::Complete || record.whole.len() == 1);
-        let can_compare = record.whole.iter().any(|node| *node != me && facts.alive.contains(node));
+        let can_compare = record.whole.iter().any(|node| *node != me && inputs.alive.contains(node));
         if (!is_whole && !injected::is(Bug::PromotionWhileBehind)) || (self.is_doubted && !can_compare) {
             let is_accepted =
-                volume.accepted.as_ref().is_some_and(|(node, epoch)| node == facts.name && *epoch == record.epoch);
-            let goes_on = injected::is(Bug::StaleCopyGoesOn) && record.whole.is_disjoint(facts.alive);
+                volume.accepted.as_ref().is_some_and(|(node, epoch)| node == inputs.name && *epoch == record.epoch);
+            let goes_on = injected::is(Bug::StaleCopyGoesOn) && record.whole.is_disjoint(inputs.alive);
             return (is_accepted || goes_on).then(|| (promotion.forked(), "the user accepted a stale replica"));
         }
-        if facts.is_primary_restarting && record.in_use && record.primary != me {
+        if inputs.is_primary_restarting && record.in_use && record.primary != me {
             return None;
         }
-        let is_gone = (facts.has_left)(&record.primary)
+        let is_gone = (inputs.has_left)(&record.primary)
             || !record.whole.contains(&record.primary)
-            || self.primary_missing_since.is_some_and(|since| self.has_come(facts.now, since + TAKE_OVER_AFTER));
-        let is_stuck = self.is_primary_stuck(facts, record);
+            || self.primary_missing_since.is_some_and(|since| self.has_come(inputs.now, since + TAKE_OVER_AFTER));
+        let is_stuck = self.is_primary_stuck(inputs, record);
         let reason = if !is_wanted {
-            (needs_service(facts, record) && heir(facts, record, is_gone) == Some(me))
+            (needs_service(inputs, record) && heir(inputs, record, is_gone) == Some(me))
                 .then_some("the volume needs a primary and this replica is preferred")
         } else if record.primary == me {
             Some("this node was already the primary")
@@ -416,7 +416,7 @@ impl Replica {
         } else if is_stuck {
             Some("the primary is unhealthy and a local pod holds the lease")
         } else {
-            (is_missing && facts.usage == Usage::Leased)
+            (is_missing && inputs.usage == Usage::Leased)
                 .then_some("the primary is unreachable and a local pod holds the lease")
         };
         if is_missing || (is_stuck && !self.is_doubted) {
@@ -427,11 +427,11 @@ impl Replica {
     }
 
     /// Whether an unfit primary has kept the volume although this node's pod has the lease.
-    fn is_primary_stuck(&mut self, facts: &Facts<'_>, record: &Record) -> bool {
-        let is_kept = facts.usage == Usage::Leased && record.in_use && record.primary != facts.me;
-        let is_unfit = is_kept && (facts.is_unfit)(&record.primary);
-        self.primary_unfit_since = is_unfit.then(|| self.primary_unfit_since.unwrap_or(facts.now));
-        self.primary_unfit_since.is_some_and(|since| self.has_come(facts.now, since + UNFIT_UNMOUNT_TIME))
+    fn is_primary_stuck(&mut self, inputs: &ReplicaInputs<'_>, record: &Record) -> bool {
+        let is_kept = inputs.usage == Usage::Leased && record.in_use && record.primary != inputs.me;
+        let is_unfit = is_kept && (inputs.is_unfit)(&record.primary);
+        self.primary_unfit_since = is_unfit.then(|| self.primary_unfit_since.unwrap_or(inputs.now));
+        self.primary_unfit_since.is_some_and(|since| self.has_come(inputs.now, since + UNFIT_UNMOUNT_TIME))
     }
 
     /// Whether a moment has come. If not, the next step is due then.
@@ -445,25 +445,25 @@ impl Replica {
 
 /// Who serves a volume that none of this node's pods wants. Another than the primary does if that is gone, or is idle and either has a bad
 /// disk or is not meant to keep a copy.
-fn heir(facts: &Facts<'_>, record: &Record, is_primary_gone: bool) -> Option<NodeId> {
-    let targets = facts.volume.targets();
-    let is_sound = |node: &&NodeId| facts.alive.contains(node) && !(facts.has_bad_disk)(node);
+fn heir(inputs: &ReplicaInputs<'_>, record: &Record, is_primary_gone: bool) -> Option<NodeId> {
+    let targets = inputs.volume.targets();
+    let is_sound = |node: &&NodeId| inputs.alive.contains(node) && !(inputs.has_bad_disk)(node);
     let sound = || record.whole.iter().filter(is_sound).min_by_key(|node| !targets.contains(node)).copied();
     if is_primary_gone {
-        return sound().or_else(|| record.whole.intersection(facts.alive).next().copied());
+        return sound().or_else(|| record.whole.intersection(inputs.alive).next().copied());
     }
-    if !record.in_use && (facts.has_bad_disk)(&record.primary) {
+    if !record.in_use && (inputs.has_bad_disk)(&record.primary) {
         return sound().or(Some(record.primary));
     }
-    let is_moving = !record.in_use && !targets.contains(&record.primary) && targets.contains(&facts.me);
+    let is_moving = !record.in_use && !targets.contains(&record.primary) && targets.contains(&inputs.me);
     if is_moving { sound() } else { Some(record.primary) }
 }
 
 /// A claim always has a primary, which can be asked for a snapshot or a backup. A snapshot has one only while copies are made, dropped or
 /// scrubbed.
-fn needs_service(facts: &Facts<'_>, record: &Record) -> bool {
-    let targets = facts.volume.targets();
-    let is_scrubbed = facts.observed.is_scrub_due && record.primary == facts.me;
+fn needs_service(inputs: &ReplicaInputs<'_>, record: &Record) -> bool {
+    let targets = inputs.volume.targets();
+    let is_scrubbed = inputs.observed.is_scrub_due && record.primary == inputs.me;
     let is_changing = record.members != record.whole || (!targets.is_empty() && *targets != record.members);
-    !facts.volume.is_snapshot() || is_changing || is_scrubbed
+    !inputs.volume.is_snapshot() || is_changing || is_scrubbed
 }

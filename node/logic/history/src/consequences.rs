@@ -87,7 +87,7 @@ impl History {
     pub fn deleted_after(&self, operation: &Operation, rights: Rights<'_>) -> Vec<String> {
         let namespaces: BTreeSet<&str> = self.objects_of(operation).map(|object| &*object.name.namespace).collect();
         let begun_ms = operation.stamp.millis();
-        let lineage = Lineage::of(&self.objects, &self.facts.cluster);
+        let lineage = Lineage::of(&self.objects, &self.context.cluster);
         let mut warnings = Vec::new();
         for later in self.operations.iter().filter(|it| !it.is_persons && it.id != operation.id) {
             for (place, _) in later.parts.iter().filter(|(_, part)| part.deletes) {
@@ -100,7 +100,7 @@ impl History {
                     && lineage.last_with_data_of(claim).key == claim.key
                     && rights(claim)
                 {
-                    let uid = claim.key.uid(&self.facts.cluster);
+                    let uid = claim.key.uid(&self.context.cluster);
                     warnings.push(format!(
                         "a program deleted {} right after this operation; to bring that back too: skein undo {uid}",
                         claim.name

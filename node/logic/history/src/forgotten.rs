@@ -43,7 +43,7 @@ impl History {
             };
             let is_suspect = matters
                 && why_fixed(&object.key).is_none()
-                && forgotten_until(object, &self.facts.cuts).is_some_and(|until| operation.stamp <= until)
+                && forgotten_until(object, &self.context.cuts).is_some_and(|until| operation.stamp <= until)
                 && object.writes.iter().any(|write| write.stamp <= last);
             if !is_suspect {
                 continue;

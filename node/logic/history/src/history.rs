@@ -24,12 +24,12 @@ pub struct Snapshot {
     trash: Vec<Arc<Entry>>,
     keyring: Keyring,
     epoch: EpochId,
-    facts: Facts,
+    context: HistoryContext,
 }
 
-/// What a history knows besides objects.
+/// A history's data other than objects.
 #[derive(Debug, Clone)]
-pub(crate) struct Facts {
+pub(crate) struct HistoryContext {
     pub(crate) cluster: ClusterId,
     pub(crate) now: Time,
     pub(crate) policy: Policy,
@@ -50,7 +50,7 @@ impl Snapshot {
             trash: trash.entries().cloned().collect(),
             keyring: store.keyring().clone(),
             epoch: latest_epoch(store).0,
-            facts: Facts {
+            context: HistoryContext {
                 cluster: store.cluster(),
                 now,
                 policy,
@@ -71,13 +71,13 @@ impl Snapshot {
     #[must_use]
     pub fn why_no_trash(&self) -> Option<&'static str> {
         let why = "deleted objects are not kept: trash-days is 0, or a machine still needs its upgrade";
-        (self.facts.policy.period_ms == 0).then_some(why)
+        (self.context.policy.period_ms == 0).then_some(why)
     }
 
     /// Adds entries of a peer's trash, which the peer has judged by its own rules.
     pub fn add(&mut self, mut entries: Vec<Arc<Entry>>) {
-        let wall_ms = self.facts.now.wall_ms;
-        if let Some(last) = &self.facts.policy.emptying
+        let wall_ms = self.context.now.wall_ms;
+        if let Some(last) = &self.context.policy.emptying
             && last.at_ms.abs_diff(wall_ms) < EMPTYING_SPREAD_MS
         {
             entries.retain(|entry| entry.deleted_ms > last.at_ms);
@@ -96,14 +96,14 @@ pub struct History {
     live: BTreeMap<Name, usize>,
     /// The running time at which each object came into this node's own trash, in milliseconds.
     arrivals: BTreeMap<ObjectKey, u64>,
-    pub(crate) facts: Facts,
+    pub(crate) context: HistoryContext,
 }
 
 impl History {
     /// Reads a snapshot. It decodes every change that is kept, so it does not belong on a node's core task.
     #[must_use]
-    pub fn new(Snapshot { live, mut trash, keyring, epoch, facts, .. }: Snapshot) -> Self {
-        if facts.policy.period_ms == 0 {
+    pub fn new(Snapshot { live, mut trash, keyring, epoch, context, .. }: Snapshot) -> Self {
+        if context.policy.period_ms == 0 {
             trash.clear();
         }
         let arrivals = trash.iter().filter_map(|entry| Some((entry.key.clone(), entry.since_ms?))).collect();
@@ -143,11 +143,11 @@ impl History {
             let (deleted_ms, bytes) = (Some(entry.deleted_ms), entry.bytes());
             objects.push(Object { deleted_ms, bytes, ..Object::new(key, content, &values) });
         }
-        crate::retained::complete(&mut objects, &facts.cluster);
+        crate::retained::complete(&mut objects, &context.cluster);
         objects.sort_by(|a, b| a.key.cmp(&b.key));
         let live = objects.iter().enumerate().filter(|(_, it)| it.deleted_ms.is_none() && !is_derived(&it.key));
         let live = live.map(|(place, object)| (object.name.clone(), place)).collect();
-        History { operations: operation::of(&objects, &facts.cluster), objects, live, arrivals, facts }
+        History { operations: operation::of(&objects, &context.cluster), objects, live, arrivals, context }
     }
 
     /// All operations, oldest first.
@@ -176,9 +176,9 @@ impl History {
 
     /// When a deleted object leaves the trash if this node keeps running, in Unix milliseconds.
     pub(crate) fn until_ms(&self, key: &ObjectKey, deleted_ms: u64) -> u64 {
-        let now = self.facts.now;
+        let now = self.context.now;
         let arrived = |since_ms: &u64| now.wall_ms.saturating_sub(now.running_ms.saturating_sub(*since_ms));
-        self.arrivals.get(key).map_or(deleted_ms, arrived).saturating_add(self.facts.policy.period_ms)
+        self.arrivals.get(key).map_or(deleted_ms, arrived).saturating_add(self.context.policy.period_ms)
     }
 
     /// Whether the trash may have dropped some of what an operation deleted. Its stamp alone would say so of every deletion at a node
@@ -190,7 +190,7 @@ impl History {
             Some(since_ms.saturating_sub(object.deleted_ms?.saturating_sub(stamp_ms)))
         };
         let began_ms = self.objects_of(operation).filter_map(began_ms).min();
-        let horizon = self.facts.horizon;
+        let horizon = self.context.horizon;
         stamp_ms <= horizon.deleted_ms && began_ms.is_none_or(|ms| ms <= horizon.since_ms + ARRIVAL_JITTER_MS)
     }
 
@@ -198,7 +198,7 @@ impl History {
     pub(crate) fn machine(&self, start: &str) -> String {
         let mut first = NodeId([0; 32]);
         let is_id = !start.is_empty() && hex::decode_to_slice(format!("{start:0<64}"), &mut first.0).is_ok();
-        let member = self.facts.members.range(first..).next();
+        let member = self.context.members.range(first..).next();
         member
             .filter(|(id, _)| is_id && hex::encode(id.0).starts_with(start))
             .map_or_else(String::new, |(_, it)| it.0.clone())

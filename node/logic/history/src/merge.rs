@@ -95,7 +95,7 @@ impl History {
     /// One item for each cut in which something happened, oldest first. `twice` has the events about work that ran twice, with their times.
     #[must_use]
     pub fn merges(&self, twice: &[(u64, String)], rights: Rights<'_>) -> Vec<Item> {
-        let merges = self.facts.cuts.iter().map(|cut| self.merge(cut, twice, rights));
+        let merges = self.context.cuts.iter().map(|cut| self.merge(cut, twice, rights));
         let matters = |it: &Merge| it.sides.iter().any(|side| !side.operations.is_empty()) || !it.ran_twice.is_empty();
         let item = |merge: Merge| {
             let [own, other] = merge.sides.each_ref().map(|side| side.machines.join(", "));
@@ -123,7 +123,7 @@ impl History {
         let (from_ms, to_ms, sides) = (cut.from_ms, cut.to_ms, Default::default());
         let mut merge = Merge { from_ms, to_ms, sides, conflicts: Vec::new(), lost_edits: Vec::new(), ran_twice };
         for (id, (name, _)) in
-            self.facts.members.iter().filter(|(id, (_, is_active))| *is_active || cut.apart.contains(id))
+            self.context.members.iter().filter(|(id, (_, is_active))| *is_active || cut.apart.contains(id))
         {
             merge.sides[usize::from(cut.apart.contains(id))].machines.push(name.clone());
         }

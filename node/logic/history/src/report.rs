@@ -419,9 +419,9 @@ impl History {
                     .push(format!("{} was written so often that its history does not reach that far", object.name));
             }
         }
-        let policy = &self.facts.policy;
-        let reach_ms = self.facts.horizon.deleted_ms.max(policy.emptying.as_ref().map_or(0, |last| last.at_ms));
-        if since_ms <= reach_ms || since_ms.saturating_add(policy.period_ms) <= self.facts.now.wall_ms {
+        let policy = &self.context.policy;
+        let reach_ms = self.context.horizon.deleted_ms.max(policy.emptying.as_ref().map_or(0, |last| last.at_ms));
+        if since_ms <= reach_ms || since_ms.saturating_add(policy.period_ms) <= self.context.now.wall_ms {
             list.warnings
                 .push("the trash does not reach that far, so objects that were deleted may be missing".to_owned());
         }
@@ -461,7 +461,7 @@ impl History {
     }
 
     fn deleted(&self, rights: Rights<'_>, are_back: bool) -> Vec<(Vec<ObjectKey>, Trashed)> {
-        let lineage = Lineage::of(&self.objects, &self.facts.cluster);
+        let lineage = Lineage::of(&self.objects, &self.context.cluster);
         let mut returned: BTreeSet<(&Name, &str)> = BTreeSet::new();
         for object in &self.objects {
             let creations = object.writes.iter().filter(|write| write.is_creation);
@@ -482,7 +482,7 @@ impl History {
                     continue;
                 }
                 let trashed = Trashed {
-                    uid: object.key.uid(&self.facts.cluster).to_string(),
+                    uid: object.key.uid(&self.context.cluster).to_string(),
                     command: None,
                     about: (&object.name).into(),
                     operation: operation.id.clone(),

@@ -326,7 +326,7 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(history: &'a History, operation: &'a Operation) -> Self {
-        let cluster = &history.facts.cluster;
+        let cluster = &history.context.cluster;
         let deleted = history.objects.iter().filter(|it| it.deleted_ms.is_some() || it.deletion().is_some());
         let former_uids = deleted.map(|it| (it.key.uid(cluster).to_string(), it.name.clone())).collect();
         let lineage = Lineage::of(&history.objects, cluster);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use skein_api::backend::{AdminError, Stopped};
 use skein_api::table::Table;
-use skein_inspect::facts::{FactSource, Overview};
+use skein_inspect::inputs::{InputSource, Overview};
 use skein_members::invitation::InvitationStatus;
 use skein_members::requests::{Membership, Removal, Rotated, TokenInfo, TokenOptions};
 use skein_status::drill::Forecast;
@@ -18,7 +18,7 @@ use super::{Fake, ME};
 pub fn table(fake: &Arc<Fake>) -> Table {
     let mut table = Table::default();
     table.add(skein_members::routes::all(), &(fake.clone() as Arc<dyn Membership>));
-    table.add(skein_inspect::routes::of_facts(), &(fake.clone() as Arc<dyn FactSource>));
+    table.add(skein_inspect::routes::of_facts(), &(fake.clone() as Arc<dyn InputSource>));
     table.add(skein_page::routes(), &());
     table.add(skein_registry::routes::all(), &None);
     table
@@ -71,7 +71,7 @@ impl Membership for Fake {
     }
 }
 
-impl FactSource for Fake {
+impl InputSource for Fake {
     fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>> {
         Box::pin(async {
             Ok(vec![PeerInfo {

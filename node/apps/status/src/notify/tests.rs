@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use crate::{About, Facts, Level, Status, Trouble};
+use crate::{About, Level, Status, StatusInputs, Trouble};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ fn trouble(id: &str) -> Trouble {
 
 impl Side {
     fn new(machine: &str) -> Self {
-        let status = Status::of(Facts { machine: machine.into(), ..Facts::default() });
+        let status = Status::of(StatusInputs { machine: machine.into(), ..StatusInputs::default() });
         let notifier = Notifier::new("t", machine, 0);
         Side { now_ms: 0, status, records: Records::new(), notifier, error: None, attempts: 0, received: Vec::new() }
     }

@@ -7,14 +7,16 @@ use serde_json::{Value, json};
 use skein_values::copies::Remedy;
 
 use super::NOW_MS;
-use crate::{About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, Facts, FailingTarget, Fill, Leader, Status};
+use crate::{
+    About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, FailingTarget, Fill, Leader, Status, StatusInputs,
+};
 use crate::{DiskUser, DiskUserKind, Level};
 
 const PAGE: &str = include_str!("../../../../../docs/operate/troubleshooting.md");
 const HOUR_MS: u64 = 3_600_000;
 const CLAIM: &str = "PersistentVolumeClaim";
 
-type SetUp = (&'static str, fn(&mut Facts));
+type SetUp = (&'static str, fn(&mut StatusInputs));
 
 fn about(kind: &str, name: &str) -> About {
     About { kind: kind.into(), namespace: "default".into(), name: name.into(), path: format!("/{kind}/{name}") }
@@ -30,7 +32,7 @@ fn node(number: u8) -> Arc<Value> {
 }
 
 /// Two machines, and an Ingress that leads to a pod with a volume.
-fn healthy() -> Facts {
+fn healthy() -> StatusInputs {
     let owner = |kind: &str, name: &str| json!([{"kind": kind, "name": name, "controller": true}]);
     let spec = json!({
         "nodeName": "h1", "containers": [{"name": "app", "ports": [{"name": "http", "containerPort": 8080}]}],
@@ -58,7 +60,7 @@ fn healthy() -> Facts {
         value["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
         (about(kind, name), Arc::new(value))
     });
-    Facts {
+    StatusInputs {
         now_ms: NOW_MS,
         machine: "h1".into(),
         leader: Some(Leader { name: "h1".into(), quorate: true }),
@@ -66,255 +68,257 @@ fn healthy() -> Facts {
         objects: objects.into(),
         with_endpoints: [("default".to_owned(), "web".to_owned())].into(),
         checkups: ["h1", "h2"].map(|name| (name.to_owned(), Checkup::default())).into(),
-        ..Facts::default()
+        ..StatusInputs::default()
     }
 }
 
-fn object<'a>(facts: &'a mut Facts, kind: &str) -> &'a mut Value {
-    Arc::make_mut(&mut facts.objects.iter_mut().find(|(about, _)| about.kind == kind).unwrap().1)
+fn object<'a>(inputs: &'a mut StatusInputs, kind: &str) -> &'a mut Value {
+    Arc::make_mut(&mut inputs.objects.iter_mut().find(|(about, _)| about.kind == kind).unwrap().1)
 }
 
-fn checkup<'a>(facts: &'a mut Facts, machine: &str) -> &'a mut Checkup {
-    facts.checkups.get_mut(machine).unwrap()
+fn checkup<'a>(inputs: &'a mut StatusInputs, machine: &str) -> &'a mut Checkup {
+    inputs.checkups.get_mut(machine).unwrap()
 }
 
 /// Replaces a condition of the last machine.
-fn condition(facts: &mut Facts, [kind, status, reason, message]: [&str; 4]) {
-    let node = Arc::make_mut(facts.nodes.last_mut().unwrap());
+fn condition(inputs: &mut StatusInputs, [kind, status, reason, message]: [&str; 4]) {
+    let node = Arc::make_mut(inputs.nodes.last_mut().unwrap());
     let since = "2026-01-01T00:07:00Z";
     node["status"]["conditions"][usize::from(kind == "Ready")] =
         json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
 }
 
-fn select(facts: &mut Facts, selector: Value) {
-    object(facts, "Service")["spec"]["selector"] = selector;
-    facts.with_endpoints.clear();
+fn select(inputs: &mut StatusInputs, selector: Value) {
+    object(inputs, "Service")["spec"]["selector"] = selector;
+    inputs.with_endpoints.clear();
 }
 
-fn dead_end(facts: &mut Facts, policy: Option<String>) {
+fn dead_end(inputs: &mut StatusInputs, policy: Option<String>) {
     let end = DeadEnd { namespace: "default".into(), service: "web".into(), pod: "web-1-a".into(), port: 8080, policy };
-    checkup(facts, "h1").dead_ends.push(end);
+    checkup(inputs, "h1").dead_ends.push(end);
 }
 
-fn close(facts: &mut Facts, machines: &[&str], port: u16, why: &str) {
-    object(facts, "Service")["spec"]["type"] = json!("LoadBalancer");
+fn close(inputs: &mut StatusInputs, machines: &[&str], port: u16, why: &str) {
+    object(inputs, "Service")["spec"]["type"] = json!("LoadBalancer");
     for machine in machines {
         let closed = ClosedPort { namespace: "default".into(), service: "web".into(), port, why: why.into() };
-        checkup(facts, machine).closed_ports.push(closed);
+        checkup(inputs, machine).closed_ports.push(closed);
     }
 }
 
 /// What a machine says of the Service's own address.
-fn address(facts: &mut Facts, machine: &str, fault: Option<&str>, is_far: bool) {
+fn address(inputs: &mut StatusInputs, machine: &str, fault: Option<&str>, is_far: bool) {
     let (service, fault) = (Some(("default".to_owned(), "web".to_owned())), fault.map(str::to_owned));
-    checkup(facts, machine).addresses.push(AddressState { service, fault, is_far, is_vacant: false });
+    checkup(inputs, machine).addresses.push(AddressState { service, fault, is_far, is_vacant: false });
 }
 
-fn problem(facts: &mut Facts, reason: &'static str, message: &str) {
+fn problem(inputs: &mut StatusInputs, reason: &'static str, message: &str) {
     let problem = crate::IngressProblem { reason, message: message.to_owned(), is_withheld: false };
-    facts.ingress_problems.push((about("Ingress", "site"), problem));
+    inputs.ingress_problems.push((about("Ingress", "site"), problem));
 }
 
-fn withhold(facts: &mut Facts, message: &str) {
+fn withhold(inputs: &mut StatusInputs, message: &str) {
     let problem = crate::IngressProblem { reason: "IngressInvalid", message: message.to_owned(), is_withheld: true };
-    facts.ingress_problems.push((about("Ingress", "site"), problem));
+    inputs.ingress_problems.push((about("Ingress", "site"), problem));
 }
 
-fn advise(facts: &mut Facts, remedy: Remedy) {
-    facts.remedies = facts.of_kind(CLAIM).map(|(it, _)| ((it.namespace.clone(), it.name.clone()), remedy)).collect();
+fn advise(inputs: &mut StatusInputs, remedy: Remedy) {
+    inputs.remedies = inputs.of_kind(CLAIM).map(|(it, _)| ((it.namespace.clone(), it.name.clone()), remedy)).collect();
 }
 
-fn waits(facts: &mut Facts, reason: &str) {
+fn waits(inputs: &mut StatusInputs, reason: &str) {
     let state = json!({"waiting": {"reason": reason, "message": "not found"}});
     let container =
         json!({"name": "app", "image": "web:2", "state": state, "lastState": {"terminated": {"exitCode": 3}}});
-    object(facts, "Pod")["status"] = json!({"phase": "Running", "containerStatuses": [container]});
+    object(inputs, "Pod")["status"] = json!({"phase": "Running", "containerStatuses": [container]});
 }
 
-fn back_up(facts: &mut Facts, hours_ago: u64, failure: Option<String>) {
+fn back_up(inputs: &mut StatusInputs, hours_ago: u64, failure: Option<String>) {
     let last_good_ms = Some(NOW_MS - hours_ago * HOUR_MS);
-    facts.backups =
+    inputs.backups =
         Some(Backups { every_ms: Some(6 * HOUR_MS), scheduled_ms: 1, last_good_ms, failure, ..Backups::default() });
 }
 
-fn refuse(facts: &mut Facts, at: &str) {
+fn refuse(inputs: &mut StatusInputs, at: &str) {
     let event = json!({"reason": "WriteRefused", "message": "the object is too large", "lastTimestamp": at});
-    facts.refused_writes.push((about("Deployment", "web"), Arc::new(event)));
+    inputs.refused_writes.push((about("Deployment", "web"), Arc::new(event)));
 }
 
-fn add_webhook(facts: &mut Facts, policy: &str) {
+fn add_webhook(inputs: &mut StatusInputs, policy: &str) {
     let service = json!({"namespace": "default", "name": "guard"});
     let object = json!({
         "metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"},
         "webhooks": [{"failurePolicy": policy, "clientConfig": {"service": service}}],
     });
     let about = About { namespace: String::new(), ..about("ValidatingWebhookConfiguration", "guard") };
-    facts.objects.push((about, Arc::new(object)));
+    inputs.objects.push((about, Arc::new(object)));
 }
 
-fn remove(facts: &mut Facts, kinds: &[&str]) {
-    facts.objects.retain(|(about, _)| !kinds.contains(&about.kind.as_str()));
-    facts.with_endpoints.clear();
+fn remove(inputs: &mut StatusInputs, kinds: &[&str]) {
+    inputs.objects.retain(|(about, _)| !kinds.contains(&about.kind.as_str()));
+    inputs.with_endpoints.clear();
 }
 
 const BROKEN: &[SetUp] = &[
-    ("A selector has a typing error", |facts| select(facts, json!({"app": "wbe"}))),
-    ("A Service has no selector", |facts| select(facts, Value::Null)),
-    ("A `targetPort` names no port", |facts| object(facts, "Service")["spec"]["ports"][0]["targetPort"] = json!("www")),
-    ("The program listens on another port", |facts| dead_end(facts, None)),
-    ("A NetworkPolicy admits only pods", |facts| dead_end(facts, Some("own".into()))),
-    ("An Ingress names no Service", |facts| problem(facts, "IngressInvalid", "there is no Service api; create it")),
-    ("An Ingress asks for a login", |facts| {
+    ("A selector has a typing error", |inputs| select(inputs, json!({"app": "wbe"}))),
+    ("A Service has no selector", |inputs| select(inputs, Value::Null)),
+    ("A `targetPort` names no port", |inputs| {
+        object(inputs, "Service")["spec"]["ports"][0]["targetPort"] = json!("www")
+    }),
+    ("The program listens on another port", |inputs| dead_end(inputs, None)),
+    ("A NetworkPolicy admits only pods", |inputs| dead_end(inputs, Some("own".into()))),
+    ("An Ingress names no Service", |inputs| problem(inputs, "IngressInvalid", "there is no Service api; create it")),
+    ("An Ingress asks for a login", |inputs| {
         let why = "it is not served, because skein cannot honour skein.dev/auth-tls-secret; remove the annotation to serve it without";
-        withhold(facts, why);
+        withhold(inputs, why);
     }),
-    ("A certificate has expired", |facts| {
-        problem(facts, "CertificateProblem", "the certificate in Secret site-tls has expired");
+    ("A certificate has expired", |inputs| {
+        problem(inputs, "CertificateProblem", "the certificate in Secret site-tls has expired");
     }),
-    ("A LoadBalancer had port 80 first", |facts| {
-        for checkup in facts.checkups.values_mut() {
+    ("A LoadBalancer had port 80 first", |inputs| {
+        for checkup in inputs.checkups.values_mut() {
             checkup.proxy_ports.insert(80, "Service default/chart has it".into());
         }
     }),
-    ("A LoadBalancer comes to port 80 later", |facts| close(facts, &["h1", "h2"], 80, "the Ingress has it")),
-    ("A LoadBalancer asks for port 22", |facts| close(facts, &["h1", "h2"], 22, "it is reserved for this machine")),
-    ("A printer has a LoadBalancer's address", |facts| {
-        address(facts, "h1", Some("no machine is on its network"), true);
-        address(facts, "h2", Some("another device answers for 192.168.1.53, from 02:00:00:00:00:09"), false);
+    ("A LoadBalancer comes to port 80 later", |inputs| close(inputs, &["h1", "h2"], 80, "the Ingress has it")),
+    ("A LoadBalancer asks for port 22", |inputs| close(inputs, &["h1", "h2"], 22, "it is reserved for this machine")),
+    ("A printer has a LoadBalancer's address", |inputs| {
+        address(inputs, "h1", Some("no machine is on its network"), true);
+        address(inputs, "h2", Some("another device answers for 192.168.1.53, from 02:00:00:00:00:09"), false);
     }),
-    ("Two `Local` Services share an address", |facts| {
-        address(facts, "h1", Some("no machine on the network of 192.168.1.53 has a pod of each Service there"), false);
-        checkup(facts, "h1").addresses[0].is_vacant = true;
+    ("Two `Local` Services share an address", |inputs| {
+        address(inputs, "h1", Some("no machine on the network of 192.168.1.53 has a pod of each Service there"), false);
+        checkup(inputs, "h1").addresses[0].is_vacant = true;
     }),
-    ("A host's program has the port", |facts| close(facts, &["h2"], 8080, "a process of this machine listens there")),
-    ("The only machine lacks nftables", |facts| {
-        facts.nodes.truncate(1);
-        condition(facts, ["NetworkUnavailable", "True", "NoPodNetwork", "there is no program `nft` on this host"]);
+    ("A host's program has the port", |inputs| close(inputs, &["h2"], 8080, "a process of this machine listens there")),
+    ("The only machine lacks nftables", |inputs| {
+        inputs.nodes.truncate(1);
+        condition(inputs, ["NetworkUnavailable", "True", "NoPodNetwork", "there is no program `nft` on this host"]);
     }),
-    ("A host's firewall blocks its pods", |facts| checkup(facts, "h1").is_dns_silent = true),
-    ("A host's firewall passes only Services", |facts| checkup(facts, "h1").are_pods_blocked = true),
-    ("A host's firewall keeps visitors out", |facts| {
-        facts.sites.closed_ports = [("h2".into(), [80, 443].into())].into();
+    ("A host's firewall blocks its pods", |inputs| checkup(inputs, "h1").is_dns_silent = true),
+    ("A host's firewall passes only Services", |inputs| checkup(inputs, "h1").are_pods_blocked = true),
+    ("A host's firewall keeps visitors out", |inputs| {
+        inputs.sites.closed_ports = [("h2".into(), [80, 443].into())].into();
     }),
-    ("A firewall blocks the tunnel", |facts| {
-        condition(facts, ["NetworkUnavailable", "False", "TunnelBlocked", "UDP 7311 from h2 to h1 seems blocked"]);
+    ("A firewall blocks the tunnel", |inputs| {
+        condition(inputs, ["NetworkUnavailable", "False", "TunnelBlocked", "UDP 7311 from h2 to h1 seems blocked"]);
     }),
-    ("A pod began before nftables was installed", |facts| {
-        object(facts, "Pod")["status"]["podIP"] = json!("172.17.0.2");
+    ("A pod began before nftables was installed", |inputs| {
+        object(inputs, "Pod")["status"]["podIP"] = json!("172.17.0.2");
     }),
-    ("Two sites have one relay", |facts| facts.sites.sole_relay = Some("h1".into())),
-    ("A public machine was upgraded", |facts| checkup(facts, "h2").is_exposed = true),
-    ("A router forwards port 80", |facts| {
-        let ingress = facts.of_kind("Ingress").map(|(about, _)| format!("{}/{}", about.namespace, about.name));
-        checkup(facts, "h1").visited_ingresses = ingress.collect();
+    ("Two sites have one relay", |inputs| inputs.sites.sole_relay = Some("h1".into())),
+    ("A public machine was upgraded", |inputs| checkup(inputs, "h2").is_exposed = true),
+    ("A router forwards port 80", |inputs| {
+        let ingress = inputs.of_kind("Ingress").map(|(about, _)| format!("{}/{}", about.namespace, about.name));
+        checkup(inputs, "h1").visited_ingresses = ingress.collect();
     }),
-    ("Docker is stopped", |facts| {
-        condition(facts, ["Ready", "False", "ContainerRuntimeNotReady", "the engine does not answer"]);
+    ("Docker is stopped", |inputs| {
+        condition(inputs, ["Ready", "False", "ContainerRuntimeNotReady", "the engine does not answer"]);
     }),
-    ("Docker is overloaded", |facts| {
-        condition(facts, ["Slow", "True", "SlowEngine", "its container engine took 20 s to start a container"]);
+    ("Docker is overloaded", |inputs| {
+        condition(inputs, ["Slow", "True", "SlowEngine", "its container engine took 20 s to start a container"]);
     }),
-    ("A machine is off", |facts| condition(facts, ["Ready", "Unknown", "NodeStatusUnknown", ""])),
-    ("Most machines are off", |facts| facts.leader = Some(Leader { name: "h1".into(), quorate: false })),
-    ("A disk fills up", |facts| {
+    ("A machine is off", |inputs| condition(inputs, ["Ready", "Unknown", "NodeStatusUnknown", ""])),
+    ("Most machines are off", |inputs| inputs.leader = Some(Leader { name: "h1".into(), quorate: false })),
+    ("A disk fills up", |inputs| {
         let user = |kind, volume: &str, bytes| DiskUser { kind, volume: volume.into(), bytes };
-        checkup(facts, "h2").disk = Some(Fill::new(32 << 30, 96));
-        checkup(facts, "h2").disk_users = DiskUser::largest(vec![
+        checkup(inputs, "h2").disk = Some(Fill::new(32 << 30, 96));
+        checkup(inputs, "h2").disk_users = DiskUser::largest(vec![
             user(DiskUserKind::State, "", 9_000_000),
             user(DiskUserKind::Engine, "", 4_210_000_000),
             user(DiskUserKind::Volume, "wiki/photos", 26_800_000_000),
         ]);
     }),
-    ("No engine was installed", |facts| checkup(facts, "h1").found_no_engine = true),
-    ("A Raspberry Pi has a memory limit", |facts| {
-        checkup(facts, "h1").ignores_memory_limits = true;
-        object(facts, "Pod")["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "64Mi"}});
+    ("No engine was installed", |inputs| checkup(inputs, "h1").found_no_engine = true),
+    ("A Raspberry Pi has a memory limit", |inputs| {
+        checkup(inputs, "h1").ignores_memory_limits = true;
+        object(inputs, "Pod")["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "64Mi"}});
     }),
-    ("A volume is full", |facts| checkup(facts, "h1").volumes = [("u".to_owned(), Fill::new(1 << 28, 100))].into()),
-    ("A volume's machine was removed", |facts| {
+    ("A volume is full", |inputs| checkup(inputs, "h1").volumes = [("u".to_owned(), Fill::new(1 << 28, 100))].into()),
+    ("A volume's machine was removed", |inputs| {
         let lost = json!({"type": "Lost", "status": "True", "message": "its data is on h3, which was removed"});
-        object(facts, CLAIM)["status"] = json!({"phase": "Lost", "conditions": [lost]});
+        object(inputs, CLAIM)["status"] = json!({"phase": "Lost", "conditions": [lost]});
     }),
-    ("All copies of a volume were removed", |facts| {
+    ("All copies of a volume were removed", |inputs| {
         let message = "its copies are on h3, which left the cluster. Give them up with `kubectl delete pvc data`";
-        advise(facts, Remedy::Delete);
+        advise(inputs, Remedy::Delete);
         let lost = json!({"type": "Lost", "status": "True", "message": message});
-        object(facts, CLAIM)["status"] = json!({"phase": "Lost", "conditions": [lost]});
+        object(inputs, CLAIM)["status"] = json!({"phase": "Lost", "conditions": [lost]});
     }),
-    ("A claim in use is deleted", |facts| {
-        object(facts, CLAIM)["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:09:00Z");
+    ("A claim in use is deleted", |inputs| {
+        object(inputs, CLAIM)["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:09:00Z");
     }),
-    ("A copy is behind", |facts| {
+    ("A copy is behind", |inputs| {
         let message = "1 of 2 copies are whole: h1; copying to h2: 40 %";
-        object(facts, CLAIM)["status"]["conditions"] =
+        object(inputs, CLAIM)["status"]["conditions"] =
             json!([{"type": "Replicated", "status": "False", "message": message}]);
     }),
-    ("The backups' disk is full", |facts| back_up(facts, 7, Some("the disk is full".into()))),
-    ("No backup was made", |facts| back_up(facts, 10, None)),
-    ("A restore brought no schedule back", |facts| {
-        facts.backups = Some(Backups { awaits_schedule: true, ..Backups::default() });
+    ("The backups' disk is full", |inputs| back_up(inputs, 7, Some("the disk is full".into()))),
+    ("No backup was made", |inputs| back_up(inputs, 10, None)),
+    ("A restore brought no schedule back", |inputs| {
+        inputs.backups = Some(Backups { awaits_schedule: true, ..Backups::default() });
     }),
-    ("A webhook was deleted", |facts| {
+    ("A webhook was deleted", |inputs| {
         let (host, why) = ("https://discord.com".into(), "it answers with HTTP status 404".into());
-        facts.failing_targets.push(FailingTarget { id: "5f0c21ab".into(), host, why });
+        inputs.failing_targets.push(FailingTarget { id: "5f0c21ab".into(), host, why });
     }),
-    ("A controller's write is refused", |facts| refuse(facts, "2026-01-01T00:09:00Z")),
-    ("An admission webhook's pods are gone", |facts| add_webhook(facts, "Fail")),
-    ("A database fails over", |facts| {
-        object(facts, "Pod")["metadata"]["creationTimestamp"] = json!("2026-01-01T00:09:55Z");
-        object(facts, "Pod")["status"] = json!({"phase": "Pending", "reason": "WaitingForLease"});
+    ("A controller's write is refused", |inputs| refuse(inputs, "2026-01-01T00:09:00Z")),
+    ("An admission webhook's pods are gone", |inputs| add_webhook(inputs, "Fail")),
+    ("A database fails over", |inputs| {
+        object(inputs, "Pod")["metadata"]["creationTimestamp"] = json!("2026-01-01T00:09:55Z");
+        object(inputs, "Pod")["status"] = json!({"phase": "Pending", "reason": "WaitingForLease"});
     }),
-    ("An image's tag is wrong", |facts| waits(facts, "ImagePullBackOff")),
-    ("A program exits at once", |facts| waits(facts, "CrashLoopBackOff")),
-    ("An init container never ends", |facts| {
+    ("An image's tag is wrong", |inputs| waits(inputs, "ImagePullBackOff")),
+    ("A program exits at once", |inputs| waits(inputs, "CrashLoopBackOff")),
+    ("An init container never ends", |inputs| {
         let unready = json!({"type": "Ready", "status": "False", "lastTransitionTime": "2025-12-31T23:00:00Z"});
-        object(facts, "Pod")["status"] = json!({"phase": "Pending", "conditions": [unready]});
+        object(inputs, "Pod")["status"] = json!({"phase": "Pending", "conditions": [unready]});
     }),
 ];
 
 const WELL: &[SetUp] = &[
     ("nothing", |_| {}),
-    ("scaled to zero", |facts| {
-        object(facts, "Deployment")["spec"]["replicas"] = json!(0);
-        remove(facts, &["Pod"]);
+    ("scaled to zero", |inputs| {
+        object(inputs, "Deployment")["spec"]["replicas"] = json!(0);
+        remove(inputs, &["Pod"]);
     }),
-    ("a Service comes a second before its workload", |facts| {
-        object(facts, "Service")["metadata"]["creationTimestamp"] = json!("2026-01-01T00:09:59Z");
-        remove(facts, &["Pod", "ReplicaSet", "Deployment"]);
+    ("a Service comes a second before its workload", |inputs| {
+        object(inputs, "Service")["metadata"]["creationTimestamp"] = json!("2026-01-01T00:09:59Z");
+        remove(inputs, &["Pod", "ReplicaSet", "Deployment"]);
     }),
-    ("no visitor comes to a Service that selects nothing", |facts| {
-        remove(facts, &["Pod", "ReplicaSet", "Deployment", "Ingress"]);
+    ("no visitor comes to a Service that selects nothing", |inputs| {
+        remove(inputs, &["Pod", "ReplicaSet", "Deployment", "Ingress"]);
     }),
-    ("port 443 is taken, and no Ingress has TLS", |facts| {
-        checkup(facts, "h1").proxy_ports.insert(443, "a container here has it".into());
+    ("port 443 is taken, and no Ingress has TLS", |inputs| {
+        checkup(inputs, "h1").proxy_ports.insert(443, "a container here has it".into());
     }),
-    ("the proxy lacks a port that is closed", |facts| {
-        checkup(facts, "h1").proxy_ports.insert(443, "a container here has it".into());
-        facts.sites.closed_ports = [("h1".into(), [443].into())].into();
+    ("the proxy lacks a port that is closed", |inputs| {
+        checkup(inputs, "h1").proxy_ports.insert(443, "a container here has it".into());
+        inputs.sites.closed_ports = [("h1".into(), [443].into())].into();
     }),
-    ("a webhook without pods is optional", |facts| add_webhook(facts, "Ignore")),
-    ("a webhook has a ready pod", |facts| {
-        add_webhook(facts, "Fail");
-        facts.with_ready_endpoints.insert(("default".into(), "guard".into()));
+    ("a webhook without pods is optional", |inputs| add_webhook(inputs, "Ignore")),
+    ("a webhook has a ready pod", |inputs| {
+        add_webhook(inputs, "Fail");
+        inputs.with_ready_endpoints.insert(("default".into(), "guard".into()));
     }),
-    ("no pod has a limit that would be ignored", |facts| checkup(facts, "h1").ignores_memory_limits = true),
-    ("one machine is not on the network of an address", |facts| {
-        address(facts, "h1", Some("no machine is on its network"), true);
-        address(facts, "h2", None, false);
+    ("no pod has a limit that would be ignored", |inputs| checkup(inputs, "h1").ignores_memory_limits = true),
+    ("one machine is not on the network of an address", |inputs| {
+        address(inputs, "h1", Some("no machine is on its network"), true);
+        address(inputs, "h2", None, false);
     }),
-    ("a pod is on its host's network", |facts| {
-        object(facts, "Pod")["spec"]["hostNetwork"] = json!(true);
-        object(facts, "Pod")["status"]["podIP"] = json!("192.168.1.10");
+    ("a pod is on its host's network", |inputs| {
+        object(inputs, "Pod")["spec"]["hostNetwork"] = json!(true);
+        object(inputs, "Pod")["status"]["podIP"] = json!("192.168.1.10");
     }),
-    ("a large disk has room", |facts| checkup(facts, "h1").disk = Some(Fill::new(4 << 40, 92))),
-    ("a backup is running", |facts| back_up(facts, 7, None)),
-    ("a write was refused long ago", |facts| refuse(facts, "2026-01-01T00:07:00Z")),
+    ("a large disk has room", |inputs| checkup(inputs, "h1").disk = Some(Fill::new(4 << 40, 92))),
+    ("a backup is running", |inputs| back_up(inputs, 7, None)),
+    ("a write was refused long ago", |inputs| refuse(inputs, "2026-01-01T00:07:00Z")),
 ];
 
-fn status_after(change: fn(&mut Facts)) -> Status {
-    let mut facts = healthy();
-    change(&mut facts);
-    Status::of(facts)
+fn status_after(change: fn(&mut StatusInputs)) -> Status {
+    let mut inputs = healthy();
+    change(&mut inputs);
+    Status::of(inputs)
 }
 
 #[test]
@@ -337,9 +341,9 @@ fn each_broken_set_up_has_the_words_that_the_docs_show() {
 #[test]
 fn a_user_of_one_namespace_gets_no_advice_for_administrators() {
     for (set_up, change) in BROKEN {
-        let mut facts = Facts { is_confined: true, ..healthy() };
-        change(&mut facts);
-        for trouble in Status::of(facts).troubles {
+        let mut inputs = StatusInputs { is_confined: true, ..healthy() };
+        change(&mut inputs);
+        for trouble in Status::of(inputs).troubles {
             let said = format!("{} {}", trouble.advice, trouble.command);
             let beyond = ["sudo ", " -A", "kube-system", " node", "add a machine", "skein remove"];
             assert!(!beyond.iter().any(|words| said.contains(words)), "{set_up}: {said}");
@@ -350,17 +354,17 @@ fn a_user_of_one_namespace_gets_no_advice_for_administrators() {
 #[test]
 fn a_second_students_port_is_no_error() {
     let troubles = |labels: Value| {
-        let mut facts = Facts { user_namespaces: ["default".to_owned()].into(), ..healthy() };
-        let service = object(&mut facts, "Service");
+        let mut inputs = StatusInputs { user_namespaces: ["default".to_owned()].into(), ..healthy() };
+        let service = object(&mut inputs, "Service");
         service["spec"]["type"] = "LoadBalancer".into();
         service["spec"]["ports"][0]["nodePort"] = 30456.into();
         service["metadata"]["labels"] = labels;
         for machine in ["h1", "h2"] {
             let why = "another Service has it".to_owned();
             let closed = ClosedPort { namespace: "default".into(), service: "web".into(), port: 80, why };
-            checkup(&mut facts, machine).closed_ports.push(closed);
+            checkup(&mut inputs, machine).closed_ports.push(closed);
         }
-        Status::of(facts).troubles
+        Status::of(inputs).troubles
     };
     assert_eq!(troubles(json!({"compose.skein.dev/project": "default"})), []);
     let [trouble] = &troubles(json!({}))[..] else { panic!() };
@@ -377,26 +381,26 @@ fn what_is_meant_or_passes_in_a_moment_is_no_trouble() {
 
 #[test]
 fn the_status_has_the_last_backups_age_and_what_a_policy_must_admit() {
-    assert_eq!(status_after(|facts| back_up(facts, 5, None)).backup, "The last good backup is 5h old.");
-    let trouble = status_after(|facts| dead_end(facts, Some("own".into()))).troubles.remove(0);
+    assert_eq!(status_after(|inputs| back_up(inputs, 5, None)).backup, "The last good backup is 5h old.");
+    let trouble = status_after(|inputs| dead_end(inputs, Some("own".into()))).troubles.remove(0);
     assert!(trouble.advice.ends_with("10.160.1.1/32 and 10.160.2.1/32."), "{trouble:?}");
     assert_eq!(trouble.ingresses, ["site"]);
 }
 
 #[test]
 fn volumes_without_a_backup_are_named() {
-    let status = status_after(|facts| {
-        back_up(facts, 5, None);
-        facts.backups.iter_mut().for_each(|backups| backups.uncovered.push(("shop".into(), "films".into())));
+    let status = status_after(|inputs| {
+        back_up(inputs, 5, None);
+        inputs.backups.iter_mut().for_each(|backups| backups.uncovered.push(("shop".into(), "films".into())));
     });
     assert_eq!(status.backup, "The last good backup is 5h old. No scheduled backup covers volume shop/films.");
 }
 
 #[test]
 fn one_copy_on_one_machine_is_no_trouble() {
-    let status = status_after(|facts| {
-        facts.nodes.truncate(1);
-        object(facts, CLAIM)["status"]["conditions"] = json!([{"type": "Replicated", "status": "False"}]);
+    let status = status_after(|inputs| {
+        inputs.nodes.truncate(1);
+        object(inputs, CLAIM)["status"]["conditions"] = json!([{"type": "Replicated", "status": "False"}]);
     });
     assert_eq!(status.troubles, []);
     assert!(status.summary.ends_with("Until a second machine joins, there is one copy of volume data."), "{status:?}");
@@ -404,16 +408,16 @@ fn one_copy_on_one_machine_is_no_trouble() {
 
 #[test]
 fn a_trouble_keeps_its_id_while_its_words_change() {
-    let first = status_after(|facts| problem(facts, "CertificateProblem", "one"));
-    let second = status_after(|facts| problem(facts, "CertificateProblem", "another"));
+    let first = status_after(|inputs| problem(inputs, "CertificateProblem", "one"));
+    let second = status_after(|inputs| problem(inputs, "CertificateProblem", "another"));
     assert_eq!(first.troubles[0].id, second.troubles[0].id);
 }
 
 #[test]
 fn a_pod_on_the_side_without_a_majority_is_not_said_to_start() {
-    let status = status_after(|facts| {
-        facts.leader = Some(Leader { name: "h1".into(), quorate: false });
-        object(facts, "Pod")["status"] = json!({"phase": "Running", "reason": "WaitingForLease"});
+    let status = status_after(|inputs| {
+        inputs.leader = Some(Leader { name: "h1".into(), quorate: false });
+        object(inputs, "Pod")["status"] = json!({"phase": "Running", "reason": "WaitingForLease"});
     });
     assert_eq!((status.workloads[0].word.as_str(), status.troubles.len()), ("waiting for a majority", 1));
 }
@@ -425,29 +429,29 @@ fn only_a_probe_that_a_pod_has_is_said_to_fail() {
         ("livenessProbe", "Containers with unready status: [app]."),
     ];
     for (probe, detail) in cases {
-        let mut facts = healthy();
-        let pod = object(&mut facts, "Pod");
+        let mut inputs = healthy();
+        let pod = object(&mut inputs, "Pod");
         pod["spec"]["containers"][0][probe] = json!({});
         pod["status"]["conditions"][0] =
             json!({"type": "Ready", "status": "False", "message": "containers with unready status: [app]"});
-        assert_eq!(Status::of(facts).troubles[0].detail, detail);
+        assert_eq!(Status::of(inputs).troubles[0].detail, detail);
     }
 }
 
 #[test]
 fn a_workload_says_how_far_its_image_is() {
-    let status = status_after(|facts| {
+    let status = status_after(|inputs| {
         let waiting = json!({"name": "app", "image": "web:1", "state": {"waiting": {"reason": "ContainerCreating"}}});
-        object(facts, "Pod")["status"] = json!({"phase": "Pending", "containerStatuses": [waiting]});
-        checkup(facts, "h1").pulls.insert("web:1".into(), "1.0 MB of 2.0 MB".into());
+        object(inputs, "Pod")["status"] = json!({"phase": "Pending", "containerStatuses": [waiting]});
+        checkup(inputs, "h1").pulls.insert("web:1".into(), "1.0 MB of 2.0 MB".into());
     });
     assert_eq!(status.workloads[0].word, "getting its image (1.0 MB of 2.0 MB)");
 }
 
 #[test]
 fn visitors_troubles_in_any_words() {
-    let withheld = status_after(|facts| withhold(facts, "reworded"));
+    let withheld = status_after(|inputs| withhold(inputs, "reworded"));
     assert!(withheld.troubles.iter().any(|trouble| trouble.title.contains("is withheld")));
-    let reserved = status_after(|facts| close(facts, &["h1", "h2"], 22, "reworded"));
+    let reserved = status_after(|inputs| close(inputs, &["h1", "h2"], 22, "reworded"));
     assert!(reserved.troubles.iter().any(|trouble| trouble.advice.starts_with("No Service gets that port")));
 }

@@ -41,12 +41,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::copies::CopyState;
-    use crate::objects::volume_claim::trash::CopyFacts;
+    use crate::objects::volume_claim::trash::ReplicaInfo;
 
     #[test]
     fn the_later_fields_of_a_record_do_not_change_what_peers_get() {
         let first = Record::first(NodeId([1; 32]), 7, 9);
-        let facts = |record| CopyFacts { state: CopyState::Complete, origin: 7, epoch: 0, record: Some(record) };
+        let facts = |record| ReplicaInfo { state: CopyState::Complete, origin: 7, epoch: 0, record: Some(record) };
         let bytes = postcard::to_stdvec(&facts(Record { used_bytes: Some(5), ..first.clone() })).unwrap();
         assert_eq!(bytes, postcard::to_stdvec(&facts(first.clone())).unwrap());
         assert_eq!(postcard::take_from_bytes(&bytes).unwrap(), (facts(first), &[][..]));

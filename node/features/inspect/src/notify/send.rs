@@ -56,7 +56,7 @@ mod tests {
 
     use serde_json::{Value, json};
     use skein_status::notify::{Notifier, Records};
-    use skein_status::{Facts, Level, Status, Trouble};
+    use skein_status::{Level, Status, StatusInputs, Trouble};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -83,7 +83,7 @@ mod tests {
         let target = Target::new(&format!("http://{}/secret", listener.local_addr().unwrap()), None).unwrap();
         let answers = ["500 No", "429 No\r\nretry-after: 40", "307 No\r\nlocation: /elsewhere", "204 Yes"];
         let receiver = tokio::spawn(receive(listener, answers));
-        let mut status = Status::of(Facts { machine: "h1".into(), ..Facts::default() });
+        let mut status = Status::of(StatusInputs { machine: "h1".into(), ..StatusInputs::default() });
         let title = "<!channel> &\n```@everyone".to_owned();
         status.troubles = vec![Trouble { id: "a".into(), level: Level::Error, title, ..Trouble::default() }];
         let (mut notifier, records, mut attempts) = (Notifier::new("t", "h1", 0), Records::new(), Vec::new());

@@ -9,7 +9,7 @@ use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_folders::{copy_tree, sync};
 use skein_handle::Handle;
 use skein_model::objects::volume_claim::snapshots::{self, Snapshot};
-use skein_retention::snapshots::{Facts, timeout};
+use skein_retention::snapshots::{SnapshotInputs, timeout};
 use skein_runtime::Paused;
 use skein_volumes::{Host, View};
 use tracing::warn;
@@ -66,7 +66,7 @@ impl Capture {
             let source = source.ok_or("its machine does not have its data")?;
             let alone = facts(&source.path, source.limit, has_trash).map_err(|error| error.to_string())?;
             let (used, available) = (alone.used + promised, alone.available.saturating_sub(promised));
-            if let Some(obstacle) = (Facts { used, available, ..alone }).obstacle() {
+            if let Some(obstacle) = (SnapshotInputs { used, available, ..alone }).obstacle() {
                 return Err(obstacle.to_string());
             }
             promised += alone.bytes;

@@ -7,7 +7,7 @@ use skein_model::devices::{Device, DeviceNode};
 use skein_values::devices::{GPU, NVIDIA, OF_DRIVERS, PREFIX, by_id, short_hash};
 
 use crate::devices::Settings;
-use crate::devices::read::{Card, Facts, File, Usb};
+use crate::devices::read::{Card, DeviceInventory, File, Usb};
 use crate::devices::settings::MAX_SHARES;
 
 /// The most devices of a node, so that their list fits into a report.
@@ -26,20 +26,21 @@ const NUMBERED: [&str; 4] = ["ttyUSB", "ttyACM", "video", "hidraw"];
 /// A Coral is the first of these until a program has loaded its firmware, and then the second.
 const CORAL: [&str; 2] = ["1a6e-089a", "18d1-9302"];
 
-pub(crate) fn devices(facts: &Facts, settings: &Settings) -> Vec<Device> {
-    let named = facts.named.iter().filter(|(_, files)| !files.is_empty()).map(|(name, files)| {
+pub(crate) fn devices(inventory: &DeviceInventory, settings: &Settings) -> Vec<Device> {
+    let named = inventory.named.iter().filter(|(_, files)| !files.is_empty()).map(|(name, files)| {
         let shares = settings.named.get(name).and_then(|named| named.shares).unwrap_or(1);
         plain(name, files, shares)
     });
-    let single = facts.single.iter().filter(|file| file.name != "kfd").filter_map(|file| {
+    let single = inventory.single.iter().filter(|file| file.name != "kfd").filter_map(|file| {
         let name = file.name.rsplit('/').next().filter(|name| !settings.named.contains_key(*name))?;
         Some(plain(name, std::slice::from_ref(file), MAX_SHARES))
     });
     // NVIDIA's own driver needs libraries that only the engine can add.
-    let cards = facts.cards.iter().filter(|card| card.driver != "nvidia" && !card.files.is_empty());
-    let cards = cards.map(|card| of_card(card, facts));
-    let nvidia = facts.nvidia.iter().enumerate().map(|(index, at)| of_nvidia(index, at, facts.toolkit, settings));
-    let usb = facts.usb.iter().filter(|usb| is_offered(usb)).map(|usb| of_usb(usb, facts));
+    let cards = inventory.cards.iter().filter(|card| card.driver != "nvidia" && !card.files.is_empty());
+    let cards = cards.map(|card| of_card(card, inventory));
+    let nvidia =
+        inventory.nvidia.iter().enumerate().map(|(index, at)| of_nvidia(index, at, inventory.toolkit, settings));
+    let usb = inventory.usb.iter().filter(|usb| is_offered(usb)).map(|usb| of_usb(usb, inventory));
     named.chain(single).chain(cards).chain(nvidia).chain(usb).take(MAX_DEVICES).collect()
 }
 
@@ -50,9 +51,9 @@ fn plain(name: &str, files: &[File], shares: u32) -> Device {
     Device { id, name: called, resources: vec![format!("{PREFIX}{name}")], shares, nodes, request: None }
 }
 
-fn of_card(card: &Card, facts: &Facts) -> Device {
+fn of_card(card: &Card, inventory: &DeviceInventory) -> Device {
     let of_driver = OF_DRIVERS.iter().filter(|(driver, _)| *driver == card.driver).map(|(_, name)| *name);
-    let compute = facts.single.iter().filter(|file| file.name == "kfd" && card.driver == "amdgpu");
+    let compute = inventory.single.iter().filter(|file| file.name == "kfd" && card.driver == "amdgpu");
     Device {
         id: format!("drm/{}", card.render_node),
         name: readable(&format!("GPU ({}, {})", card.driver, card.render_node)),
@@ -89,7 +90,7 @@ fn is_offered(usb: &Usb) -> bool {
         && !usb.interfaces.iter().any(|interface| is_unknown(interface) || is_of_host(interface))
 }
 
-fn of_usb(usb: &Usb, facts: &Facts) -> Device {
+fn of_usb(usb: &Usb, inventory: &DeviceInventory) -> Device {
     let model = format!("{}-{}", usb.vendor, usb.product);
     let any = format!("{PREFIX}usb-{}", if model == CORAL[0] { CORAL[1] } else { model.as_str() });
     let mut resources = vec![any.clone()];
@@ -98,7 +99,8 @@ fn of_usb(usb: &Usb, facts: &Facts) -> Device {
     let mut nodes = Vec::new();
     for file in usb.files.iter().filter(is_given) {
         let mut made = node(file);
-        for (link, _) in facts.links.iter().filter(|(_, target)| file.name.rsplit('/').next() == Some(target.as_str()))
+        for (link, _) in
+            inventory.links.iter().filter(|(_, target)| file.name.rsplit('/').next() == Some(target.as_str()))
         {
             resources.extend(link.rsplit('/').next().map(by_id));
             made.links.push(format!("/dev/{link}"));
@@ -115,7 +117,7 @@ fn of_usb(usb: &Usb, facts: &Facts) -> Device {
     }
     // ALSA mixes by default, and cannot without the timer.
     let is_sound_card = usb.files.iter().any(|file| file.name.starts_with("snd/"));
-    nodes.extend(facts.sound_timer.iter().filter(|_| is_sound_card).map(node));
+    nodes.extend(inventory.sound_timer.iter().filter(|_| is_sound_card).map(node));
     let name = Some(readable(&usb.names.join(" "))).filter(|name| !name.is_empty());
     let name = name.unwrap_or_else(|| format!("USB device {}:{}", usb.vendor, usb.product));
     Device { id: format!("usb/{}", usb.port), name, resources, shares: 1, nodes, request: None }

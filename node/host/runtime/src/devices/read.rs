@@ -25,9 +25,9 @@ const TOOLKIT: [(&str, &str); 4] = [
     ("/var/run/cdi/nvidia.yaml", "cdi"),
 ];
 
-/// What a machine has.
+/// The devices of a machine.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct DeviceInventory {
     pub(crate) usb: Vec<Usb>,
     pub(crate) cards: Vec<Card>,
     /// The PCI addresses of the cards that NVIDIA's driver has, in the order in which it numbers them.
@@ -79,12 +79,12 @@ pub(crate) struct Card {
     pub(crate) files: Vec<File>,
 }
 
-pub(crate) fn facts(settings: &Settings) -> Facts {
+pub(crate) fn facts(settings: &Settings) -> DeviceInventory {
     let (sysfs, dev) = (settings.sysfs.as_path(), settings.dev.as_path());
     let (usb_devices, drm) = (sysfs.join("bus/usb/devices"), sysfs.join("class/drm"));
     let render_nodes = names(&drm).into_iter().filter(|name| name.starts_with("renderD"));
     let named = |paths: &[String]| -> Vec<File> { paths.iter().flat_map(|path| matching(dev, path)).collect() };
-    Facts {
+    DeviceInventory {
         usb: names(&usb_devices).into_iter().filter_map(|port| usb(&usb_devices.join(&port), port, dev)).collect(),
         cards: render_nodes.map(|node| card(&drm.join(&node).join("device"), node, dev)).collect(),
         nvidia: names(&sysfs.join("bus/pci/drivers/nvidia")).into_iter().filter(|name| name.contains(':')).collect(),

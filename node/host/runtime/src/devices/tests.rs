@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use skein_values::devices::{by_id, short_hash};
 
 use super::*;
-use crate::devices::read::{Facts, File};
+use crate::devices::read::{DeviceInventory, File};
 
 struct Machine {
     root: tempfile::TempDir,
@@ -122,14 +122,15 @@ fn a_card_is_shared_and_has_the_name_that_charts_write() {
 #[test]
 fn an_nvidia_card_needs_the_toolkit_and_a_file_its_group() {
     let with = |toolkit| {
-        let facts = Facts { nvidia: vec!["0000:01:00.0".into()], toolkit, ..Facts::default() };
-        let card = classify::devices(&facts, &Settings::default()).remove(0);
+        let inventory = DeviceInventory { nvidia: vec!["0000:01:00.0".into()], toolkit, ..DeviceInventory::default() };
+        let card = classify::devices(&inventory, &Settings::default()).remove(0);
         (card.shares, card.request.map(|(_, name)| name))
     };
     assert_eq!([with(None), with(Some("cdi"))], [(0, None), (1, Some("nvidia.com/gpu=0".to_owned()))]);
     let group = |mode| {
         let single = vec![File { name: "kvm".into(), mode, gid: 36, ..File::default() }];
-        classify::devices(&Facts { single, ..Facts::default() }, &Settings::default())[0].nodes[0].group
+        classify::devices(&DeviceInventory { single, ..DeviceInventory::default() }, &Settings::default())[0].nodes[0]
+            .group
     };
     assert_eq!([0o660, 0o666, 0o600].map(group), [Some(36), None, None]);
 }

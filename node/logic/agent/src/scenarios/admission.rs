@@ -10,7 +10,7 @@ fn a_bare_pod_goes_first() {
     // Each write gives the other pod another uid.
     for n in 1..9 {
         let owned = facts_of(0, vec![value(n, Some(1), None)], &port);
-        let changed = vec![SlotFacts { slot: bare.clone(), ..owned.clone() }, owned];
+        let changed = vec![SlotInputs { slot: bare.clone(), ..owned.clone() }, owned];
         let mut world = World::ready();
         world.give(Input::Slots { changed, removed: Vec::new() });
         world.work();

@@ -12,13 +12,13 @@ use skein_model::slot::pod_uid;
 use skein_model::status::{ContainerPhase, Phase};
 
 use super::super::fake::{CLUSTER, World, slot, write};
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 
-fn facts_of(spec: &Value, sources: &[(SourceKind, &str, Value)]) -> SlotFacts {
+fn facts_of(spec: &Value, sources: &[(SourceKind, &str, Value)]) -> SlotInputs {
     let source = |(kind, name, json): &(SourceKind, &str, Value)| {
         (SourceName::new(*kind, name), Arc::new(SourceData::of(*kind, json)))
     };
-    SlotFacts {
+    SlotInputs {
         template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new),
         sources: sources.iter().map(source).collect::<Sources>(),
         ..super::mine(0)
@@ -106,8 +106,8 @@ fn with_init(policy: &str) -> Value {
 #[test]
 fn init_containers_run_one_after_the_other_before_the_others() {
     let mut world = World::ready();
-    let facts = facts_of(&with_init("Always"), &[]);
-    world.learn(facts.clone());
+    let inputs = facts_of(&with_init("Always"), &[]);
+    world.learn(inputs.clone());
     world.work();
     assert_eq!(names(&world), ["one"]);
     assert_eq!((waits(&world, 1), waits(&world, 2)), (("PodInitializing", ""), ("PodInitializing", "")));
@@ -118,7 +118,7 @@ fn init_containers_run_one_after_the_other_before_the_others() {
     world.end(&id("one", 1), 0);
     world.work();
     assert_eq!(names(&world), ["two"]);
-    world.restart(vec![facts.clone()]);
+    world.restart(vec![inputs.clone()]);
     world.pass(1000);
     assert_eq!(names(&world), ["two"], "a restarted daemon goes on where it was");
     world.end(&id("two", 0), 0);
@@ -130,7 +130,7 @@ fn init_containers_run_one_after_the_other_before_the_others() {
     world.work();
     assert_eq!(world.running(), [("web".to_owned(), 1)], "what is done is not done again");
     world.runtime.containers.retain(|id, _| *id.container == *"web");
-    world.restart(vec![facts]);
+    world.restart(vec![inputs]);
     world.pass(1000);
     assert_eq!(world.running(), [("web".to_owned(), 1)], "nor after its containers are gone");
     world.give(Input::Slots { changed: Vec::new(), removed: vec![slot(0)] });
@@ -139,39 +139,39 @@ fn init_containers_run_one_after_the_other_before_the_others() {
 }
 
 /// A pod whose init containers are done.
-fn prepared(policy: &str) -> (World, SlotFacts) {
+fn prepared(policy: &str) -> (World, SlotInputs) {
     let mut world = World::ready();
-    let facts = facts_of(&with_init(policy), &[]);
-    world.learn(facts.clone());
+    let inputs = facts_of(&with_init(policy), &[]);
+    world.learn(inputs.clone());
     world.work();
     for name in ["one", "two"] {
         world.end(&id(name, 0), 0);
         world.work();
     }
     assert_eq!(names(&world), ["web"]);
-    (world, facts)
+    (world, inputs)
 }
 
 #[test]
 fn init_containers_run_again_after_the_machine_was_restarted_even_if_the_daemon_is_restarted_meanwhile() {
-    let late = SlotFacts { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..super::mine(0) };
+    let late = SlotInputs { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..super::mine(0) };
     for is_late in [false, true] {
-        let (mut world, facts) = prepared("Always");
-        world.reboot(vec![if is_late { late.clone() } else { facts.clone() }]);
+        let (mut world, inputs) = prepared("Always");
+        world.reboot(vec![if is_late { late.clone() } else { inputs.clone() }]);
         world.pass(1000);
-        world.learn(facts.clone());
+        world.learn(inputs.clone());
         world.pass(1000);
         assert_eq!(world.running(), [("one".to_owned(), 1)], "late: {is_late}");
         world.end(&id("one", 1), 0);
         world.work();
-        world.restart(vec![facts.clone()]);
+        world.restart(vec![inputs.clone()]);
         world.pass(1000);
         assert_eq!(world.running(), [("two".to_owned(), 1)], "the first is not run a third time");
         world.end(&id("two", 1), 0);
         world.pass(60_000);
         assert_eq!((world.running(), world.report().ready), (vec![("web".to_owned(), 1)], true));
         world.end(&id("web", 1), 1);
-        world.restart(vec![facts]);
+        world.restart(vec![inputs]);
         world.pass(60_000);
         assert_eq!(world.running(), [("web".to_owned(), 2)], "within one boot what is done stays done");
     }
@@ -180,12 +180,12 @@ fn init_containers_run_again_after_the_machine_was_restarted_even_if_the_daemon_
 #[test]
 fn init_containers_do_not_run_again_for_containers_that_have_ended_for_good() {
     for policy in ["Never", "OnFailure"] {
-        let (mut world, facts) = prepared(policy);
+        let (mut world, inputs) = prepared(policy);
         if policy == "OnFailure" {
             world.end(&id("web", 0), 0);
             world.work();
         }
-        world.reboot(vec![facts]);
+        world.reboot(vec![inputs]);
         world.pass(60_000);
         let phase = if policy == "Never" { Phase::Failed } else { Phase::Succeeded };
         assert_eq!((world.report().phase, names(&world).len()), (phase, 0), "{policy}");
@@ -194,9 +194,9 @@ fn init_containers_do_not_run_again_for_containers_that_have_ended_for_good() {
 
 #[test]
 fn a_container_that_was_created_before_the_machine_was_restarted_makes_room_for_a_new_one() {
-    let (mut world, facts) = prepared("Always");
+    let (mut world, inputs) = prepared("Always");
     world.runtime.containers.get_mut(&id("web", 0)).unwrap().state = ContainerState::Created;
-    world.reboot(vec![facts]);
+    world.reboot(vec![inputs]);
     world.pass(1000);
     for name in ["one", "two"] {
         world.end(&id(name, 1), 0);
@@ -209,14 +209,14 @@ fn a_container_that_was_created_before_the_machine_was_restarted_makes_room_for_
 #[test]
 fn a_pod_that_never_restarts_fails_with_its_init_container() {
     let mut world = World::ready();
-    let facts = facts_of(&with_init("Never"), &[]);
-    world.learn(facts.clone());
+    let inputs = facts_of(&with_init("Never"), &[]);
+    world.learn(inputs.clone());
     world.work();
     world.end(&id("one", 0), 3);
     world.pass(60_000);
     assert_eq!((world.report().phase, names(&world).len()), (Phase::Failed, 0));
     assert_eq!(world.agent.allocated().pods, 0, "it takes nothing of its node");
-    world.restart(vec![facts]);
+    world.restart(vec![inputs]);
     world.pass(1000);
     assert_eq!((world.report().phase, names(&world).len()), (Phase::Failed, 0));
 }
@@ -407,7 +407,7 @@ fn images_are_pulled_with_the_logins_that_the_pod_names_and_without_one_that_is_
 fn a_pod_with_readiness_gates_is_ready_while_it_passes_them() {
     let spec = json!({"readinessGates": [{"conditionType": "a"}], "containers": [{"name": "web", "image": "web:1"}]});
     let closed = facts_of(&spec, &[]);
-    let passed = SlotFacts { gates_passed: [id("web", 0).uid.to_string()].into(), ..closed.clone() };
+    let passed = SlotInputs { gates_passed: [id("web", 0).uid.to_string()].into(), ..closed.clone() };
     let mut world = World::ready();
     world.learn(closed.clone());
     world.work();

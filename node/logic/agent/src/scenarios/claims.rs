@@ -9,11 +9,11 @@ use skein_model::objects::pod::volume::HostPath;
 use skein_model::objects::source::{SourceData, SourceKind, SourceName};
 use skein_model::runtime::storage::Marker;
 
-use super::super::SlotFacts;
+use super::super::SlotInputs;
 use super::super::fake::World;
 
 /// A pod whose claim has this folder here, or does not exist.
-fn with_folder(folder: Option<&str>) -> SlotFacts {
+fn with_folder(folder: Option<&str>) -> SlotInputs {
     let container = json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
     let template = PodTemplateSpec::of(&json!({"spec": {"containers": [container], "volumes": [volume]}}));
@@ -23,7 +23,7 @@ fn with_folder(folder: Option<&str>) -> SlotFacts {
         let data = SourceData { volume: Some(VolumeSource::Folder(path)), marker: Some(marker), ..Default::default() };
         (SourceName::new(SourceKind::VolumeClaim, "data"), Arc::new(data))
     };
-    SlotFacts { template: template.map(Arc::new), sources: folder.map(source).into_iter().collect(), ..super::mine(0) }
+    SlotInputs { template: template.map(Arc::new), sources: folder.map(source).into_iter().collect(), ..super::mine(0) }
 }
 
 #[test]

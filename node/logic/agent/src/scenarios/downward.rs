@@ -8,10 +8,10 @@ use skein_model::runtime::{Exit, RuntimeAction, RuntimeEvent, VolumeKind};
 use skein_model::status::ContainerPhase;
 
 use super::super::fake::World;
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 
-fn facts(template: &Value) -> SlotFacts {
-    SlotFacts { template: PodTemplateSpec::of(template).map(Arc::new), ..super::mine(0) }
+fn facts(template: &Value) -> SlotInputs {
+    SlotInputs { template: PodTemplateSpec::of(template).map(Arc::new), ..super::mine(0) }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use skein_model::runtime::{ContainerRef, ContainerSpec, RuntimeAction};
 use skein_model::slot::pod_uid;
 use skein_model::status::{ContainerPhase, Phase};
 
-use super::super::SlotFacts;
+use super::super::SlotInputs;
 use super::super::fake::{CLUSTER, World, facts_of, slot, value, write};
 
 fn uid() -> String {
@@ -20,9 +20,9 @@ fn id(container: &str, attempt: u32) -> ContainerRef {
     ContainerRef { uid: uid().as_str().into(), container: container.into(), attempt }
 }
 
-fn with(containers: &[Value]) -> SlotFacts {
+fn with(containers: &[Value]) -> SlotInputs {
     let web = json!([{"name": "web", "image": "web:1"}]);
-    SlotFacts { added: added(&stored(&uid(), containers)), ..facts_of(0, vec![value(1, Some(1), None)], &web) }
+    SlotInputs { added: added(&stored(&uid(), containers)), ..facts_of(0, vec![value(1, Some(1), None)], &web) }
 }
 
 fn debugger(target: &str) -> Value {
@@ -79,16 +79,16 @@ fn whose_processes_are_not_there_yet_is_waited_for() {
 #[test]
 fn what_was_added_goes_on_over_a_restart_of_the_daemon_and_ends_with_its_pod() {
     let mut world = World::ready();
-    let facts = with(&[debugger("")]);
-    world.learn(facts.clone());
+    let inputs = with(&[debugger("")]);
+    world.learn(inputs.clone());
     world.work();
     let before = (world.report().clone(), world.runtime.containers.clone());
     assert_eq!(world.running().len(), 2);
-    world.restart(vec![facts]);
+    world.restart(vec![inputs]);
     world.pass(1000);
     assert_eq!((world.report(), &world.runtime.containers), (&before.0, &before.1));
     // The pod that comes after it in the slot has none of it.
-    world.learn(SlotFacts { values: vec![value(2, Some(1), None)], ..with(&[debugger("")]) });
+    world.learn(SlotInputs { values: vec![value(2, Some(1), None)], ..with(&[debugger("")]) });
     world.pass(60_000);
     let second = pod_uid(&CLUSTER, &slot(0), &write(2));
     let all: Vec<(&str, &str)> = world.runtime.containers.keys().map(|id| (&*id.uid, &*id.container)).collect();
@@ -101,7 +101,7 @@ fn containers_that_share_their_processes_end_and_start_again_with_the_first() {
         {"name": "web", "image": "web:1"}, {"name": "side", "image": "web:1"},
     ]});
     let template = PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new);
-    let facts = || SlotFacts { template: template.clone(), ..with(&[]) };
+    let facts = || SlotInputs { template: template.clone(), ..with(&[]) };
     let mut world = World::ready();
     world.learn(facts());
     while started(&world).is_none_or(|spec| &*spec.id.container == "web") {
@@ -113,7 +113,7 @@ fn containers_that_share_their_processes_end_and_start_again_with_the_first() {
     world.end(&id("side", 0), 137);
     world.work();
     assert_eq!(world.running(), [("side".into(), 1), ("web".into(), 1)], "it does not wait");
-    world.learn(SlotFacts { added: added(&stored(&uid(), &[debugger("")])), ..facts() });
+    world.learn(SlotInputs { added: added(&stored(&uid(), &[debugger("")])), ..facts() });
     world.carry_out(0, true);
     assert_eq!(started(&world).unwrap().pid_of, Some(id("web", 1)));
 }

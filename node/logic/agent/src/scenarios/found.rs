@@ -5,14 +5,14 @@ use skein_model::objects::pod::{PodSpecError, RestartPolicy};
 use skein_model::status::Phase;
 
 use super::super::fake::{World, facts_of, slot, value};
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 use super::{id, mine};
 
-fn unknown() -> SlotFacts {
-    SlotFacts { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..mine(0) }
+fn unknown() -> SlotInputs {
+    SlotInputs { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..mine(0) }
 }
 
-fn made_of(containers: &Value) -> SlotFacts {
+fn made_of(containers: &Value) -> SlotInputs {
     facts_of(0, vec![value(1, Some(1), None)], containers)
 }
 
@@ -27,9 +27,9 @@ fn a_container_that_ended_for_good_does_not_start_again_once_the_template_is_kno
     ];
     for (policy, code, phase) in cases {
         let mut world = World::ready();
-        let mut facts = mine(0);
-        std::sync::Arc::make_mut(facts.template.as_mut().unwrap()).spec.restart_policy = policy;
-        world.learn(facts.clone());
+        let mut inputs = mine(0);
+        std::sync::Arc::make_mut(inputs.template.as_mut().unwrap()).spec.restart_policy = policy;
+        world.learn(inputs.clone());
         world.work();
         match code {
             Some(code) => drop(world.runtime.end(&id(0, 1, 0), code, world.now.wall_ms)),
@@ -37,7 +37,7 @@ fn a_container_that_ended_for_good_does_not_start_again_once_the_template_is_kno
         }
         world.restart(vec![unknown()]);
         world.pass(1000);
-        world.learn(facts);
+        world.learn(inputs);
         world.pass(600_000);
         assert_eq!((world.report().phase, world.running().len()), (phase, 0), "{policy:?} {code:?}");
         assert_eq!(world.report().containers[0].last, None, "it was not started again");
@@ -104,7 +104,7 @@ fn a_displaced_pod_bids_for_a_slot_that_arrives_after_it_was_adopted() {
     world.reports.clear();
     world.restart(Vec::new());
     world.pass(1000);
-    world.learn(SlotFacts { values: vec![value(2, Some(2), Some((1, 1)))], ..mine(0) });
+    world.learn(SlotInputs { values: vec![value(2, Some(2), Some((1, 1)))], ..mine(0) });
     world.pass(1000);
     assert_eq!((world.running().len(), world.bids.len()), (1, 1));
 }
@@ -119,9 +119,9 @@ fn a_displaced_pod_outlasts_a_late_template_and_its_first_probe() {
     world.reports.clear();
     world.restart(Vec::new());
     world.pass(1000);
-    world.learn(SlotFacts { values: values.clone(), ..unknown() });
+    world.learn(SlotInputs { values: values.clone(), ..unknown() });
     world.pass(1000);
-    world.learn(SlotFacts { values, ..probed });
+    world.learn(SlotInputs { values, ..probed });
     world.pass(15_000);
     assert_eq!((world.running().len(), world.bids.len()), (1, 1));
 }
@@ -129,13 +129,13 @@ fn a_displaced_pod_outlasts_a_late_template_and_its_first_probe() {
 #[test]
 fn the_volumes_of_a_pod_that_was_deleted_while_the_daemon_was_away_go_with_it() {
     let mut world = World::ready();
-    let mut facts = mine(0);
-    facts.template = skein_model::objects::pod::PodTemplateSpec::of(&json!({"spec": {
+    let mut inputs = mine(0);
+    inputs.template = skein_model::objects::pod::PodTemplateSpec::of(&json!({"spec": {
         "containers": [{"name": "web", "image": "web:1", "volumeMounts": [{"name": "e", "mountPath": "/e"}]}],
         "volumes": [{"name": "e", "emptyDir": {}}],
     }}))
     .map(std::sync::Arc::new);
-    world.learn(facts);
+    world.learn(inputs);
     world.work();
     assert_eq!(world.runtime.volumes.len(), 1);
     world.restart(Vec::new());
@@ -174,7 +174,7 @@ fn a_daemon_that_starts_where_its_node_was_removed_ends_what_runs_there() {
 
 #[test]
 fn a_disk_that_is_behind_stops_no_pod() {
-    let earlier = || SlotFacts { values: vec![value(7, Some(2), None)], ..mine(0) };
+    let earlier = || SlotInputs { values: vec![value(7, Some(2), None)], ..mine(0) };
     for (peers_have, running) in [(mine(0), 1), (earlier(), 0)] {
         let mut world = World::ready();
         world.learn(mine(0));

@@ -7,15 +7,15 @@ use skein_crdt_state::{Kind, ObjectKey};
 use skein_model::runtime::{Capacity, PullPolicy, RuntimeAction, RuntimeEvent};
 
 use super::super::fake::{World, capacity, facts_of, value};
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 
 /// A pod that nothing owns, of a container with this image and of one beside it.
-fn solo(image: &str) -> SlotFacts {
+fn solo(image: &str) -> SlotInputs {
     let slot = ObjectKey::root(&Kind::new("Namespace"), "shop", 1).child(&Kind::new("Pod"), "solo", 1);
-    SlotFacts { slot, ..of(image) }
+    SlotInputs { slot, ..of(image) }
 }
 
-fn of(image: &str) -> SlotFacts {
+fn of(image: &str) -> SlotInputs {
     let containers: Value = json!([{"name": "first", "image": "first:1"}, {"name": "web", "image": image}]);
     facts_of(0, vec![value(1, Some(1), None)], &containers)
 }
@@ -94,7 +94,7 @@ fn an_image_that_takes_long_is_reported_as_pulling_and_one_that_is_there_soon_is
     }
 }
 
-fn with_policy(n: u32, policy: &str) -> SlotFacts {
+fn with_policy(n: u32, policy: &str) -> SlotInputs {
     let containers = json!([{"name": "web", "image": "web:1", "imagePullPolicy": policy}]);
     facts_of(n, vec![value(1, Some(1), None)], &containers)
 }

@@ -9,7 +9,7 @@ use skein_model::runtime::{ContainerRef, RuntimeAction};
 
 use super::super::fake::{World, facts_of, value};
 use super::super::network::NetworkMode;
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 use super::{id, mine};
 
 fn on(subnet: &str) -> Input {
@@ -17,7 +17,7 @@ fn on(subnet: &str) -> Input {
 }
 
 /// A pod one of whose containers asks for its address.
-fn asks(n: u32) -> SlotFacts {
+fn asks(n: u32) -> SlotInputs {
     let env = json!([{"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}]);
     let containers = json!([{"name": "web", "image": "web:1", "env": env}, {"name": "side", "image": "web:1"}]);
     facts_of(n, vec![value(u8::try_from(n).unwrap() + 1, Some(1), None)], &containers)
@@ -65,7 +65,7 @@ fn only_a_pod_with_one_container_that_has_not_run_may_do_without_its_sandbox() {
     let may_defer = |spec: Value| {
         let mut world = World::ready();
         world.give(on("10.160.7.0/24"));
-        world.learn(SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
+        world.learn(SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
         world.runtime.networks.front().unwrap().may_defer
     };
     let [web, side] = ["web", "side"].map(|name| json!({"name": name, "image": "web:1"}));
@@ -80,7 +80,7 @@ fn a_pod_below_a_service_finds_its_whole_name_first() {
     let mut world = World::ready();
     world.give(on("10.160.7.0/24"));
     let spec = json!({"hostname": "db-0", "subdomain": "db", "containers": [{"name": "web", "image": "web:1"}]});
-    world.learn(SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
+    world.learn(SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
     let asked = world.runtime.networks.front().unwrap();
     let names = format!("db-0.db.{}.svc.cluster.local db-0", asked.namespace);
     assert_eq!((&*asked.hostname, &asked.hosts[..]), ("db-0", &[(names, "10.160.7.2".to_owned())][..]));
@@ -184,13 +184,13 @@ fn a_running_pod_whose_pause_container_was_removed_while_the_daemon_was_down_get
 #[test]
 fn a_pod_on_the_hosts_network_is_not_restarted_for_having_no_address() {
     let spec = json!({"hostNetwork": true, "containers": [{"name": "web", "image": "web:1"}]});
-    let facts = SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) };
+    let inputs = SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) };
     let mut world = World::ready();
     world.give(on("10.160.7.0/24"));
-    world.learn(facts.clone());
+    world.learn(inputs.clone());
     world.work();
     world.runtime.containers.values_mut().for_each(|info| info.ip = None);
-    world.restart(vec![facts]);
+    world.restart(vec![inputs]);
     world.pass(20_000);
     assert_eq!(world.running(), [("web".into(), 0)]);
 }
@@ -237,7 +237,7 @@ fn a_pod_that_was_active_for_too_long_has_no_network_any_more() {
     world.give(on("10.160.7.0/24"));
     let spec = json!({"activeDeadlineSeconds": 60, "containers": [{"name": "web", "image": "web:1"}]});
     let template = PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new);
-    world.learn(SlotFacts { template, ..mine(0) });
+    world.learn(SlotInputs { template, ..mine(0) });
     world.pass(50_000);
     assert_eq!(world.running().len(), 2);
     world.pass(50_000);
@@ -293,6 +293,6 @@ fn the_names_of_a_host_alias_are_one_line() {
     world.give(on("10.160.7.0/24"));
     let aliases = json!([{"ip": "10.0.0.9", "hostnames": ["db", "data"]}]);
     let spec = json!({"hostAliases": aliases, "containers": [{"name": "web", "image": "web:1"}]});
-    world.learn(SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
+    world.learn(SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
     assert_eq!(world.runtime.networks.front().unwrap().hosts[1..], [("db\tdata".to_owned(), "10.0.0.9".to_owned())]);
 }

@@ -43,7 +43,7 @@ fn a_replaced_pod_serves_without_a_bid_until_its_successor_is_ready_or_its_time_
         world.work();
         assert!(world.report().ready && world.bids.is_empty());
         if is_ready_in_time {
-            world.learn(super::SlotFacts { ready: [write(2)].into(), ..replaced.clone() });
+            world.learn(super::SlotInputs { ready: [write(2)].into(), ..replaced.clone() });
         } else {
             world.pass(1_000);
         }
@@ -63,7 +63,7 @@ fn a_pod_that_was_just_placed_does_not_start() {
 #[test]
 fn an_interrupted_job_has_failed_whatever_its_exit_code() {
     let template = json!({"spec": {"containers": [{"name": "web", "image": "web:1"}], "restartPolicy": "Never"}});
-    let job = super::SlotFacts { template: PodTemplateSpec::of(&template).map(Arc::new), ..mine(0) };
+    let job = super::SlotInputs { template: PodTemplateSpec::of(&template).map(Arc::new), ..mine(0) };
     let mut world = World::ready();
     world.learn(job.clone());
     world.work();

@@ -10,7 +10,7 @@ use skein_model::status::{ContainerPhase, Phase};
 
 use super::super::fake::{World, capacity, slot};
 use super::super::network::NetworkMode;
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 
 /// The sidecars `a` and `b`, and the container `web`.
 fn spec(policy: &str) -> Value {
@@ -22,8 +22,8 @@ fn spec(policy: &str) -> Value {
     })
 }
 
-fn facts(spec: &Value) -> SlotFacts {
-    SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..super::mine(0) }
+fn facts(spec: &Value) -> SlotInputs {
+    SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..super::mine(0) }
 }
 
 fn id(container: &str, attempt: u32) -> ContainerRef {
@@ -213,7 +213,7 @@ fn a_sidecar_runs_its_hook_at_once_and_waits_for_its_turn_no_longer_than_the_gra
 fn sidecars_are_found_again_and_start_first_after_a_reboot() {
     let mut spec = spec("Always");
     spec["initContainers"][0]["lifecycle"] = json!({"postStart": {"sleep": {"seconds": 5}}});
-    let late = SlotFacts { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..super::mine(0) };
+    let late = SlotInputs { template: Err(PodSpecError("its ReplicaSet is not here yet".into())), ..super::mine(0) };
     for known in [facts(&spec), late] {
         let mut world = started(&spec);
         world.pass(6000);

@@ -10,19 +10,19 @@ use skein_model::runtime::{RuntimeAction, RuntimeEvent};
 use skein_model::status::Phase;
 
 use super::super::fake::World;
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 
 /// Two containers that may take 4Mi each, and a volume that may take 6Mi.
-fn limited() -> SlotFacts {
+fn limited() -> SlotInputs {
     let resources = json!({"limits": {"ephemeral-storage": "4Mi"}});
     let containers = ["web", "log"].map(|name| json!({"name": name, "image": "web:1", "resources": resources}));
     let spec = json!({"containers": containers, "volumes": [{"name": "tmp", "emptyDir": {"sizeLimit": "6Mi"}}]});
-    SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..super::mine(0) }
+    SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..super::mine(0) }
 }
 
-fn started(facts: SlotFacts) -> World {
+fn started(inputs: SlotInputs) -> World {
     let mut world = World::ready();
-    world.learn(facts);
+    world.learn(inputs);
     world.work();
     world
 }
@@ -36,8 +36,8 @@ fn takes(world: &mut World, layer_mib: u64, volume_mib: u64) {
 
 #[test]
 fn only_a_pod_with_a_limit_is_measured() {
-    for (facts, expected) in [(limited(), true), (super::mine(0), false)] {
-        let mut world = started(facts);
+    for (inputs, expected) in [(limited(), true), (super::mine(0), false)] {
+        let mut world = started(inputs);
         for _ in 0..2 {
             world.tick(world.now.mono + Duration::from_secs(31));
             let asked = world.runtime.asked.iter().any(|action| matches!(action, RuntimeAction::MeasureStorage { .. }));

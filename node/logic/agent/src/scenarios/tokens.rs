@@ -12,7 +12,7 @@ use skein_model::slot::pod_uid;
 use skein_model::status::ContainerPhase;
 
 use super::super::fake::{CLUSTER, World, slot, write};
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 
 const HOUR_MS: u64 = 3600 * 1000;
 
@@ -27,8 +27,8 @@ fn sources(uid: Option<&str>, certificate: &str) -> Sources {
     account.into_iter().chain([root]).collect()
 }
 
-fn facts(spec: &Value, sources: Sources) -> SlotFacts {
-    SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), sources, ..super::mine(0) }
+fn facts(spec: &Value, sources: Sources) -> SlotInputs {
+    SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), sources, ..super::mine(0) }
 }
 
 /// A pod as it is given its token.
@@ -90,14 +90,14 @@ fn a_pod_mounts_a_token_of_its_account_in_memory_that_ends_with_it() {
 fn a_token_is_asked_for_again_before_four_fifths_of_its_lifetime_and_after_a_restart() {
     let mut world = World::ready();
     let token = json!({"path": "t", "audience": "vault", "expirationSeconds": 600});
-    let facts = facts(&with_projected(&token), sources(Some("u7"), "PEM"));
-    world.learn(facts.clone());
+    let inputs = facts(&with_projected(&token), sources(Some("u7"), "PEM"));
+    world.learn(inputs.clone());
     world.pass(1000);
     assert_eq!((held(&world).0.audience.as_str(), held(&world).0.seconds), ("vault", 600));
     assert_eq!(asked_within(&mut world, 468_000), 0);
     assert_eq!(asked_within(&mut world, 12_000), 1, "within ten seconds before 480");
     assert_eq!(asked_within(&mut world, HOUR_MS), 7);
-    world.restart(vec![facts]);
+    world.restart(vec![inputs]);
     assert_eq!(asked_within(&mut world, 1000), 1);
 }
 

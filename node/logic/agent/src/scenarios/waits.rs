@@ -9,15 +9,19 @@ use skein_model::runtime::ContainerState;
 use skein_model::status::ContainerPhase;
 
 use super::super::fake::{World, facts_of, slot, value};
-use super::super::{Input, SlotFacts};
+use super::super::{Input, SlotInputs};
 use super::{id, mine, waiting};
 
 const STICK: &str = "skein.dev/usb-10c4-ea60";
 
-fn after_db(awaited: Option<&str>) -> SlotFacts {
+fn after_db(awaited: Option<&str>) -> SlotInputs {
     let metadata = json!({"annotations": {"skein.dev/start-after": "db=healthy"}});
     let template = json!({"metadata": metadata, "spec": {"containers": [{"name": "web", "image": "web:1"}]}});
-    SlotFacts { template: PodTemplateSpec::of(&template).map(Arc::new), awaited: awaited.map(str::to_owned), ..mine(0) }
+    SlotInputs {
+        template: PodTemplateSpec::of(&template).map(Arc::new),
+        awaited: awaited.map(str::to_owned),
+        ..mine(0)
+    }
 }
 
 #[test]
@@ -54,14 +58,14 @@ fn a_container_starts_once_another_of_its_pod_is_ready() {
     let metadata = json!({"annotations": {"after-healthy.skein.dev/web": "vpn"}});
     let template = PodTemplateSpec::of(&json!({"metadata": metadata, "spec": {"containers": containers}}));
     let mut world = World::ready();
-    world.learn(SlotFacts { template: template.map(Arc::new), ..mine(0) });
+    world.learn(SlotInputs { template: template.map(Arc::new), ..mine(0) });
     world.pass(20_000);
     assert_eq!(world.running(), [("vpn".to_owned(), 0)]);
     world.pass(30_000);
     assert_eq!(world.running().len(), 2);
 }
 
-fn with_stick(n: u32) -> SlotFacts {
+fn with_stick(n: u32) -> SlotInputs {
     let containers = json!([{"name": "web", "image": "web:1", "resources": {"limits": {STICK: 1}}}]);
     facts_of(n, vec![value(1, Some(1), None)], &containers)
 }

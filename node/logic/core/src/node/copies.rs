@@ -22,7 +22,7 @@ use skein_values::copies::Remedy;
 use super::decision::By;
 use super::durability::placeholder_write;
 use super::{Effect, Node, Wait};
-use crate::replica::{Facts, Proposal, Replica};
+use crate::replica::{Proposal, Replica, ReplicaInputs};
 
 /// What a node reports of the last whole copy if it is gone.
 const MISSING: &str = "its copy is missing from the data directory's folder `copies`, and no other whole one can be reached. If that is on a \
@@ -231,7 +231,7 @@ impl Node {
             let members = self.store.members();
             let cut_off =
                 volume.record.as_ref().map(|record| record.primary).filter(|primary| self.is_cut_from_leader(primary));
-            let facts = Facts {
+            let inputs = ReplicaInputs {
                 me: self.me,
                 name: &self.config.name,
                 now: now.mono,
@@ -252,7 +252,7 @@ impl Node {
                 has_salvage: self.can_use(Feature::Salvage),
                 least_epoch: self.least_epoch(volume.record.as_ref().map_or(0, |record| record.epoch)),
             };
-            if let Some(proposal) = local.replica.step(&facts, &mut self.rng) {
+            if let Some(proposal) = local.replica.step(&inputs, &mut self.rng) {
                 let request = request(volume, &proposal);
                 self.propose(now, key, request);
             }

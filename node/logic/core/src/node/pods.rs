@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use skein_agent::{self as agent, SlotFacts};
+use skein_agent::{self as agent, SlotInputs};
 use skein_control::controllers::{WorkloadKind, complete_template};
 use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, StoreChange, WriteId};
 use skein_gossip::{NodeId, Now};
@@ -134,12 +134,12 @@ impl Node {
         }
         let (mut changed, mut removed) = (Vec::new(), Vec::new());
         for slot in slots {
-            let facts = self.facts(slot);
-            if facts.is_none() {
+            let inputs = self.facts(slot);
+            if inputs.is_none() {
                 self.pods.note(slot, BTreeSet::new());
             }
-            match facts {
-                Some(facts) => changed.push(facts),
+            match inputs {
+                Some(inputs) => changed.push(inputs),
                 None if self.agent.knows(slot) && self.may_go(now, slot) => removed.push(slot.clone()),
                 None => {}
             }
@@ -175,7 +175,7 @@ impl Node {
     }
 
     /// The agent's input for a slot, if it is live and concerns this node.
-    fn facts(&mut self, slot: &ObjectKey) -> Option<SlotFacts> {
+    fn facts(&mut self, slot: &ObjectKey) -> Option<SlotInputs> {
         // An observer runs nothing, whatever leaders write.
         if !self.store.is_live(slot) || self.store.members().is_observer(&self.me) {
             return None;
@@ -242,7 +242,7 @@ impl Node {
             template.as_ref().ok().and_then(|template| self.awaited(slot, &template.start_after))
         };
         let slot = slot.clone();
-        Some(SlotFacts {
+        Some(SlotInputs {
             slot,
             live: true,
             values,
@@ -261,7 +261,7 @@ impl Node {
         })
     }
 
-    /// See [`SlotFacts::has_finished`]. A pod that always restarts never finishes: if it fails, it is replaced.
+    /// See [`SlotInputs::has_finished`]. A pod that always restarts never finishes: if it fails, it is replaced.
     fn has_finished(&self, slot: &ObjectKey, template: &Template, pods: &[(NodeId, WriteId)]) -> bool {
         let status_of =
             |(node, write): &(NodeId, WriteId)| self.pod_report(node, &pod_uid(&self.config.cluster, slot, write));

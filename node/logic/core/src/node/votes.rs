@@ -15,7 +15,7 @@ use skein_model::votes::{CHOICE, CHOICE_KEY, OfflineError, REPORT_SECTION, Repor
 use skein_model::witness::{self, Health, Reply};
 use skein_values::kind::SYSTEM_NAMESPACE;
 
-use super::witness::{Backing, Facts, Outcome, Stake, Witness};
+use super::witness::{Backing, Outcome, Stake, Witness, WitnessInputs};
 use super::{Effect, Node, Wait, release};
 
 /// The fewest epochs that a node skips if it may have forgotten some.
@@ -231,14 +231,14 @@ impl Node {
             true => Backing::Shared,
         };
         let is_fit = self.has_state() && self.election.is_persisted() && !injected::is(Bug::NobodyClaims);
-        let facts = Facts {
+        let inputs = WitnessInputs {
             pair: self.pair(),
             backing,
             may_claim: self.election.claimable().is_some() && is_fit,
             needs_marker: self.election.needs_marker(),
             stake: if backing == Backing::None { self.stake() } else { Stake::Idle },
         };
-        let request = self.vote.witness.step(now.mono, facts, &mut self.rng);
+        let request = self.vote.witness.step(now.mono, inputs, &mut self.rng);
         match self.vote.witness.wake() {
             Some(at) => self.timers.set(Wait::Witness, at),
             None => self.timers.clear(&Wait::Witness),

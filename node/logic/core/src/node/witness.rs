@@ -36,9 +36,9 @@ const SILENT_AFTER: u32 = 3;
 /// How long a pair lasts, and how long one slow answer is reported.
 const RENEW_AFTER: Duration = Duration::from_secs(6 * 3600);
 
-/// What the node knows at one step.
+/// The inputs to one step of the witness protocol.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Facts {
+pub(super) struct WitnessInputs {
     /// The pair of its voter set.
     pub(super) pair: Option<PairId>,
     pub(super) backing: Backing,
@@ -148,20 +148,20 @@ impl Witness {
     }
 
     /// The next request, if one is due.
-    pub(super) fn step(&mut self, now: Instant, facts: Facts, rng: &mut Rng) -> Option<Request> {
+    pub(super) fn step(&mut self, now: Instant, inputs: WitnessInputs, rng: &mut Rng) -> Option<Request> {
         self.wake = None;
-        self.follow_pair(now, facts);
+        self.follow_pair(now, inputs);
         if self.no_majority_since.is_some() {
             self.no_majority_until = now;
         }
-        self.no_majority_since = (facts.backing == Backing::None).then(|| self.no_majority_since.unwrap_or(now));
-        let request = self.claim(now, facts).or_else(|| self.other_request(now, facts, rng))?;
+        self.no_majority_since = (inputs.backing == Backing::None).then(|| self.no_majority_since.unwrap_or(now));
+        let request = self.claim(now, inputs).or_else(|| self.other_request(now, inputs, rng))?;
         self.open.insert(request, now);
         Some(request)
     }
 
-    fn follow_pair(&mut self, now: Instant, facts: Facts) {
-        match (self.pair, facts.pair) {
+    fn follow_pair(&mut self, now: Instant, inputs: WitnessInputs) {
+        match (self.pair, inputs.pair) {
             (Some((old, since)), Some(new)) if old == new => {
                 if now >= since + RENEW_AFTER {
                     self.spent = Some(old);
@@ -173,10 +173,10 @@ impl Witness {
         }
     }
 
-    fn claim(&mut self, now: Instant, facts: Facts) -> Option<Request> {
-        let pair = facts.pair.filter(|pair| facts.may_claim && self.lost != Some(*pair))?;
+    fn claim(&mut self, now: Instant, inputs: WitnessInputs) -> Option<Request> {
+        let pair = inputs.pair.filter(|pair| inputs.may_claim && self.lost != Some(*pair))?;
         let since = self.no_majority_since.filter(|_| !self.open.contains_key(&Request::Claim(pair)))?;
-        let wait = match facts.stake {
+        let wait = match inputs.stake {
             Stake::HasLeasedPods => CLAIM_AFTER,
             Stake::Idle => CLAIM_AFTER + HEAD_START,
             Stake::LacksCopy => CLAIM_AFTER + 2 * HEAD_START,
@@ -188,17 +188,17 @@ impl Witness {
         })
     }
 
-    fn other_request(&mut self, now: Instant, facts: Facts, rng: &mut Rng) -> Option<Request> {
+    fn other_request(&mut self, now: Instant, inputs: WitnessInputs, rng: &mut Rng) -> Option<Request> {
         if self.open.keys().any(|request| !matches!(request, Request::Claim(_))) {
             return None;
         }
-        if facts.needs_marker {
+        if inputs.needs_marker {
             return self.has_come(now, self.write_at).then(|| Request::Mark(rng.random()));
         }
-        if let Some(ended) = self.ended.filter(|_| facts.backing == Backing::Own) {
+        if let Some(ended) = self.ended.filter(|_| inputs.backing == Backing::Own) {
             return self.has_come(now, self.write_at).then_some(Request::End(ended));
         }
-        self.has_come(now, self.check_at).then_some(Request::Check(facts.pair))
+        self.has_come(now, self.check_at).then_some(Request::Check(inputs.pair))
     }
 
     pub(super) fn replied(&mut self, now: Instant, me: NodeId, Reply { request, outcome }: Reply) -> Option<Outcome> {

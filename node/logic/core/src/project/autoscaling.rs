@@ -7,7 +7,7 @@ use skein_crdt_state::{Hlc, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
 use skein_model::objects::autoscaler::AUTOSCALING;
 
-use super::facts::Facts;
+use super::indexes::Indexes;
 use super::{Made, Sources, Unit};
 
 /// The report of each current or former leader, with its time.
@@ -38,7 +38,7 @@ impl Autoscaling {
     }
 }
 
-impl Facts {
+impl Indexes {
     /// An autoscaler with how it does.
     pub(super) fn autoscaler(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
         let mut made = self.render_plain(sources, object);

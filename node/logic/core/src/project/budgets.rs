@@ -10,7 +10,7 @@ use skein_model::objects::needs::text_map;
 use skein_model::rendered::{generation, time};
 use skein_model::slot::{SLOT_KIND, WORKLOAD_DEPTH};
 
-use super::facts::{Facts, POD_KIND};
+use super::indexes::{Indexes, POD_KIND};
 use super::{Made, Sources, Unit};
 
 /// All budgets, with the pods that each is about.
@@ -133,7 +133,7 @@ impl Followed {
     }
 }
 
-impl Facts {
+impl Indexes {
     /// A budget with its current status, and when that status expires.
     pub(super) fn budget(&self, sources: &Sources<'_>, object: &ObjectState) -> (Vec<Made>, Option<u64>) {
         let mut made = self.render_plain(sources, object);

@@ -11,7 +11,7 @@ use skein_values::kind::{POD_KIND, SYSTEM_NAMESPACE};
 use skein_values::storage::MOVING_ANNOTATION;
 use skein_values::wording::COPYING;
 
-use super::facts::Facts;
+use super::indexes::Indexes;
 use super::volumes::{lose, reclaim_policy, reference};
 use super::{ApiRef, Made, Sources, Unit, trouble};
 
@@ -20,14 +20,14 @@ const CONTENT_PREFIX: &str = "snapcontent-";
 
 /// A volume that has data, as one peer sees it.
 struct Shown<'a> {
-    facts: &'a Facts,
+    indexes: &'a Indexes,
     sources: &'a Sources<'a>,
     object: &'a ObjectState,
     volume: &'a Volume,
     record: &'a Record,
 }
 
-impl Facts {
+impl Indexes {
     /// A claim, a snapshot or a record has changed. Returns the units to render again.
     pub(super) fn learn_copies(&mut self, sources: &Sources<'_>, volume: ObjectKey) -> Vec<Unit> {
         copies::refresh(&mut self.copied, sources.store, volume.clone());
@@ -62,7 +62,7 @@ impl Facts {
         };
         let stored = volume.stored.as_ref().and_then(|(key, _)| sources.store.object(key));
         made.newest_ms = made.newest_ms.max(stored.map_or(0, |stored| stored.newest().millis()));
-        let shown = Shown { facts: self, sources, object, volume, record };
+        let shown = Shown { indexes: self, sources, object, volume, record };
         let taken_ms = stored.map_or(0, |stored| stored.born().millis());
         derived.extend(if volume.is_snapshot() {
             Some(shown.snapshot(&mut made, taken_ms))
@@ -136,7 +136,7 @@ impl Shown<'_> {
         };
         let mut conditions = vec![self.replicated()];
         conditions.extend(self.moving().map(|message| condition("Moving", true, "Copying", &message)));
-        let problem = self.facts.problem(self.sources, self.volume);
+        let problem = self.indexes.problem(self.sources, self.volume);
         conditions
             .extend(problem.map(|message| condition(copies::HEALTHY_CONDITION, false, "VolumeProblem", &message)));
         conditions.extend(self.checked().into_iter().chain(self.salvaged()));
@@ -203,7 +203,7 @@ impl Shown<'_> {
         let (key, record, cluster) = (self.object.key(), self.record, self.sources.store.cluster());
         let message = format!("{}/{} is being moved ({progress})", key.namespace().unwrap_or_default(), key.name());
         let guard = |node: &NodeId| {
-            let object = self.facts.object_of(node).filter(|_| self.is_cordoned(node))?;
+            let object = self.indexes.object_of(node).filter(|_| self.is_cordoned(node))?;
             let name = format!("move-{}-{}", key.uid(&cluster), node.short().to_lowercase());
             let spec = json!({"nodeName": self.name(node), "containers": [{"name": "move", "image": PROVISIONER}]});
             let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
@@ -349,7 +349,7 @@ impl Shown<'_> {
     }
 
     fn is_cordoned(&self, node: &NodeId) -> bool {
-        let object = self.facts.object_of(node).and_then(|key| self.sources.store.object(key));
+        let object = self.indexes.object_of(node).and_then(|key| self.sources.store.object(key));
         object.is_some_and(|object| object.get("spec.unschedulable") == Some(&Scalar::Bool(true)))
     }
 
@@ -362,7 +362,7 @@ impl Shown<'_> {
     }
 
     fn name(&self, node: &NodeId) -> String {
-        self.facts.node_name(node).to_string()
+        self.indexes.node_name(node).to_string()
     }
 }
 

@@ -12,7 +12,7 @@ use skein_netplan::address::API_SERVICE;
 use skein_netplan::endpoints::{Endpoint, Endpoints, NameIn};
 use skein_netplan::service::{SERVICE_KIND, ServiceSpec, ServiceType, protocol_name};
 
-use super::facts::POD_KIND;
+use super::indexes::POD_KIND;
 use super::{ApiRef, Made, Projection, Rendered, Sources};
 
 /// The label that names a slice's Service.

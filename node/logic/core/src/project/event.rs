@@ -33,7 +33,7 @@ impl Projection {
         let ring = events.iter().flat_map(|events| &events.ring);
         let ring = ring.filter(|event| !is_of_earlier_namespace(sources, event));
         let named: BTreeMap<ApiRef, &Event> = ring.map(|event| (name(node, event), event)).collect();
-        let (unit, host) = (Unit::Events(*node), self.facts.node_name(node));
+        let (unit, host) = (Unit::Events(*node), self.indexes.node_name(node));
         let (mut made, mut kept) = (Vec::new(), Vec::new());
         for (object, event) in named {
             let offer = self.shown.get(&object).into_iter().flatten().find(|offer| offer.unit == unit);

@@ -23,7 +23,7 @@ use skein_netplan::service::{LAN_ADDRESS, SERVICE_KIND, ServiceSpec, ServiceType
 use skein_netplan::subnet::ClusterRange;
 
 use super::event::DEFAULT_NAMESPACE;
-use super::facts::{Facts, POD_KIND};
+use super::indexes::{Indexes, POD_KIND};
 use super::node::NODE_KIND;
 use super::stored::given;
 use super::{ApiRef, Made, Projection, Rendered, Sources, Unit, endpoints};
@@ -104,9 +104,9 @@ impl Seen {
 }
 
 /// Takes in where the API is: at each node that is there.
-fn take_in_nodes(endpoints: &mut Endpoints, api_ports: &mut BTreeSet<u16>, facts: &Facts) {
+fn take_in_nodes(endpoints: &mut Endpoints, api_ports: &mut BTreeSet<u16>, indexes: &Indexes) {
     let mut by_port: BTreeMap<u16, Vec<Value>> = BTreeMap::new();
-    for node in facts.nodes.values().filter(|node| node.alive && !node.left) {
+    for node in indexes.nodes.values().filter(|node| node.alive && !node.left) {
         if let Ok(SocketAddr::V4(api)) = node.api.parse::<SocketAddr>() {
             let place = json!({"addresses": [api.ip().to_string()], "nodeName": &*node.name});
             by_port.entry(api.port()).or_default().push(place);
@@ -160,7 +160,7 @@ impl Projection {
     /// This node's name in pods' `spec.nodeName`.
     #[must_use]
     pub fn node_name(&self, node: &NodeId) -> Arc<str> {
-        self.facts.node_name(node)
+        self.indexes.node_name(node)
     }
 
     /// Applies changes and renders Services' endpoints.
@@ -177,7 +177,7 @@ impl Projection {
             seen.take_in(sources.store, object, self.get(object).map(|shown| &**shown));
         }
         if changed.iter().any(|object| object.kind.as_str() == NODE_KIND) {
-            take_in_nodes(&mut seen.endpoints, &mut seen.api_ports, &self.facts);
+            take_in_nodes(&mut seen.endpoints, &mut seen.api_ports, &self.indexes);
         }
         for (service, parts) in seen.endpoints.drain_changed() {
             seen.is_changed = true;
@@ -196,7 +196,7 @@ impl Projection {
         }
         let mut all = Endpoints::default();
         all.service(&name, self.get(&service).map(|shown| ServiceSpec::of(&shown.value)));
-        take_in_nodes(&mut all, &mut BTreeSet::new(), &self.facts);
+        take_in_nodes(&mut all, &mut BTreeSet::new(), &self.indexes);
         self.show_endpoints(sources, &all, (&name, [0]), before);
     }
 

@@ -20,8 +20,8 @@ use skein_model::slot::{own, pod_name, pod_uid};
 use skein_model::status::{Phase, PodStatus};
 use skein_values::json::elements;
 
-use super::facts::{Facts, POD_KIND};
 use super::generation;
+use super::indexes::{Indexes, POD_KIND};
 use super::metadata::{self, later};
 use super::pod_status::{self, StatusContext};
 use super::slot_pods::{Pod, is_solo};
@@ -90,7 +90,7 @@ struct Seen<'a> {
     before: &'a [Arc<Value>],
 }
 
-impl Facts {
+impl Indexes {
     pub(super) fn render_pods(
         &mut self,
         sources: &Sources<'_>,

@@ -36,7 +36,7 @@ impl Projection {
             quotas.map(|(key, quota)| (key.clone(), Value::Object(quota.used()))).collect();
         for (key, used) in all {
             let Some(object) = sources.store.object(&key) else { continue };
-            let mut made = self.facts.render_plain(sources, object);
+            let mut made = self.indexes.render_plain(sources, object);
             let hard = made.value.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({}));
             made.value["status"] = json!({"hard": hard, "used": used});
             let made = std::iter::once(made).chain(conflict::events(sources, &key)).collect();

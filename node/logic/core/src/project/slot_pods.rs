@@ -4,7 +4,7 @@ use skein_crdt_state::{ObjectKey, ObjectState, WriteId};
 use skein_gossip::NodeId;
 use skein_model::slot::{self, SLOT_KIND, Value, Winner, attempts};
 
-use super::facts::{Facts, Reported};
+use super::indexes::{Indexes, Reported};
 
 /// One pod to show. Times are in milliseconds since the Unix epoch.
 pub(super) struct Pod<'a> {
@@ -39,7 +39,7 @@ pub(super) fn is_solo(slot: &ObjectKey) -> bool {
     slot.kind().as_str() != SLOT_KIND
 }
 
-impl Facts {
+impl Indexes {
     /// The pods of a slot, or a bare pod.
     pub(super) fn pods(&self, slot: &ObjectKey, live: Option<&ObjectState>) -> Vec<Pod<'_>> {
         let values = live.map(slot::values).unwrap_or_default();

@@ -10,7 +10,7 @@ use skein_model::rendered::{SHOWN_NAME_LEAF, add_derived_fields, api_names, gene
 use skein_values::extension::{ACTIVE_ANNOTATION, FRONT_PROXY_USER};
 use skein_values::kind::{ADMISSION_POLICY_KIND, CLIENT_CA_NAME, SIGNING_REQUEST_KIND};
 
-use super::facts::Facts;
+use super::indexes::Indexes;
 use super::node::NODE_KIND;
 use super::{ApiRef, Made, Sources, api_ref, event, metadata, network};
 
@@ -19,7 +19,7 @@ const NOT_IMPLEMENTED: &str = "NotImplemented";
 /// The namespace that built-in objects are as old as, and that they follow from: it is there as long as its cluster.
 const SYSTEM_NAMESPACE: &str = "kube-system";
 
-impl Facts {
+impl Indexes {
     /// The default objects of every namespace.
     pub(super) fn given(&self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Made> {
         let is_namespace = key.kind().as_str() == "Namespace" && sources.store.is_live(key);

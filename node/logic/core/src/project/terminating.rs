@@ -13,13 +13,13 @@ use skein_model::slot::own::{LISTS, MAPS};
 use skein_model::terminating_pod;
 use skein_values::json::elements;
 
-use super::facts::{Facts, POD_KIND};
+use super::indexes::{Indexes, POD_KIND};
 use super::{ApiRef, Made, PodLocation, Projection, Unit, api_ref};
 
 impl Projection {
     /// The ownerless pods on a node that were deleted and are still shown.
     pub fn deleted_solo_pods(&self, node: &NodeId) -> impl Iterator<Item = (&PodLocation, &Value)> {
-        let solo = self.facts.runs_on.get(node).into_iter().flatten().filter(|key| key.kind().as_str() == POD_KIND);
+        let solo = self.indexes.runs_on.get(node).into_iter().flatten().filter(|key| key.kind().as_str() == POD_KIND);
         let offers = solo.filter_map(|key| {
             self.shown.get(&api_ref(key))?.iter().find(|offer| offer.unit == Unit::Pods(key.clone()))
         });
@@ -28,12 +28,12 @@ impl Projection {
 
     /// The pods of slots that have finalizers and no record, each with its slot.
     pub fn pods_without_record(&self) -> impl Iterator<Item = (&ObjectKey, &Value)> {
-        let shown = self.facts.unrecorded.iter().filter_map(|(slot, pod)| Some((slot, self.get(pod)?)));
+        let shown = self.indexes.unrecorded.iter().filter_map(|(slot, pod)| Some((slot, self.get(pod)?)));
         shown.filter(|(slot, pod)| pod.key.as_ref() == Some(slot)).map(|(slot, pod)| (slot, &*pod.value))
     }
 }
 
-impl Facts {
+impl Indexes {
     /// A record was written or deleted.
     pub(super) fn learn_pod_record(&mut self, store: &Store, key: &ObjectKey, open: &mut BTreeSet<Unit>) {
         if let Some(slot) = self.slot_of_record.remove(key) {

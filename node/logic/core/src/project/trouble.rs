@@ -14,7 +14,7 @@ use skein_model::slot::{SLOT_KIND, WORKLOAD_DEPTH};
 use skein_model::status::{Event, Phase};
 
 use super::event::{name, name_of_standing, render};
-use super::facts::{Facts, POD_KIND, Reported};
+use super::indexes::{Indexes, POD_KIND, Reported};
 use super::{ApiRef, Made, Sources, Unit};
 use crate::node::agreed_since_ms;
 
@@ -56,7 +56,7 @@ impl Trouble {
     }
 
     /// The event about the pod.
-    pub(super) fn event(&self, facts: &Facts, pod: &UnavailablePod<'_>) -> Option<Made> {
+    pub(super) fn event(&self, indexes: &Indexes, pod: &UnavailablePod<'_>) -> Option<Made> {
         let source = self.reporter?;
         let event = Event {
             kind: POD_KIND.to_owned(),
@@ -73,12 +73,12 @@ impl Trouble {
         };
         let node = pod.node.filter(|_| source == AGENT);
         let object = node.map_or_else(|| name_of_standing(&event), |node| name(&node, &event));
-        let host = node.map_or_else(String::new, |node| facts.node_name(&node).to_string());
+        let host = node.map_or_else(String::new, |node| indexes.node_name(&node).to_string());
         Some(made(object, &host, &event, self.reported_ms))
     }
 }
 
-impl Facts {
+impl Indexes {
     /// Whether a pod has no problem: it is serving, has succeeded, or is terminating.
     pub(super) fn is_well(&self, slot: &ObjectKey, node: Option<&NodeId>, reported: Option<&Reported>) -> bool {
         let Some(status) = reported.map(|reported| &*reported.status) else { return false };

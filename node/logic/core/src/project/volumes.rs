@@ -8,10 +8,10 @@ use skein_model::objects::persistent_volume::{PersistentVolume, claim_of, claims
 use skein_model::objects::volume_claim::{Flag, LOCAL_CLASS, VOLUME_KIND, VolumeClaim, folder, volume_name};
 use skein_model::rendered::time;
 
-use super::facts::Facts;
+use super::indexes::Indexes;
 use super::{ApiRef, Made, Sources, Unit, trouble};
 
-impl Facts {
+impl Indexes {
     /// Finds the units affected by a changed claim or PersistentVolume. Records the claim's node, which its volume shows.
     pub(super) fn learn_storage(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Unit> {
         let (store, kind) = (sources.store, Kind::new(VOLUME_KIND));

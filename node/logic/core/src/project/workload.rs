@@ -18,7 +18,7 @@ use skein_model::slot::WORKLOAD_DEPTH;
 use skein_model::slot::past::Past;
 use skein_values::json::elements;
 
-use super::facts::Facts;
+use super::indexes::Indexes;
 use super::node::NODE_KIND;
 use super::terminating::has_ended;
 use super::trouble::Troubles;
@@ -28,14 +28,14 @@ use super::{Made, Sources};
 struct Indexed<'a> {
     object: &'a ObjectState,
     sources: &'a Sources<'a>,
-    facts: &'a Facts,
+    indexes: &'a Indexes,
     troubles: &'a Troubles,
 }
 
 impl Indexed<'_> {
     fn status(&self, of_kind: fn(&StatusInput<'_>) -> Status) -> Status {
         let (object, store, wall_ms) = (self.object, self.sources.store, self.sources.wall_ms);
-        let owned = self.facts.sets_of.get(object.key()).into_iter().flatten();
+        let owned = self.indexes.sets_of.get(object.key()).into_iter().flatten();
         let sets = if WorkloadKind::has_slots(object.key().kind()) { vec![object.key()] } else { owned.collect() };
         of_kind(&StatusInput { object, store, wall_ms, sets, observed: self })
     }
@@ -43,18 +43,18 @@ impl Indexed<'_> {
 
 impl Observed for Indexed<'_> {
     fn rollout_spec(&self) -> RolloutSpec {
-        self.facts.rollouts.of(self.object)
+        self.indexes.rollouts.of(self.object)
     }
 
     fn count(&self, set: &ObjectKey, min_ready_s: u32) -> Count {
-        let tally = self.facts.tallies.get(set);
+        let tally = self.indexes.tallies.get(set);
         let mut count = tally.map_or_else(Count::default, |tally| tally.count(min_ready_s, self.sources.wall_ms));
         if matches!(set.kind().as_str(), REPLICA_SET_KIND | REPLICATION_CONTROLLER_KIND)
-            && !self.facts.adopted.is_empty()
+            && !self.indexes.adopted.is_empty()
         {
             let mut adopted = Tally::default();
-            for pod in self.facts.adopters.made_by(self.sources.store, set) {
-                adopted.set(pod.key(), self.facts.adopted.get(pod.key()).copied());
+            for pod in self.indexes.adopters.made_by(self.sources.store, set) {
+                adopted.set(pod.key(), self.indexes.adopted.get(pod.key()).copied());
             }
             count.add(adopted.count(min_ready_s, self.sources.wall_ms));
         }
@@ -62,15 +62,15 @@ impl Observed for Indexed<'_> {
     }
 
     fn work(&self, set: &ObjectKey) -> Work {
-        self.facts.tallies.get(set).map_or_else(Work::default, |tally| tally.work.clone())
+        self.indexes.tallies.get(set).map_or_else(Work::default, |tally| tally.work.clone())
     }
 
     fn nodes_for(&self, needs: &PodNeeds) -> u64 {
-        self.facts.nodes_for(needs)
+        self.indexes.nodes_for(needs)
     }
 
     fn children(&self) -> Vec<&Arc<ObjectState>> {
-        self.facts.makers.made_by(self.sources.store, self.object.key()).collect()
+        self.indexes.makers.made_by(self.sources.store, self.object.key()).collect()
     }
 
     fn lack_ports(&self, set: &ObjectKey) -> bool {
@@ -241,7 +241,7 @@ impl Tally {
     }
 }
 
-impl Facts {
+impl Indexes {
     /// A stored object with its derived events, and when they next change with time alone.
     pub(super) fn render_object(&self, sources: &Sources<'_>, key: &ObjectKey) -> (Vec<Made>, Option<u64>) {
         let Some(object) = sources.store.object(key).filter(|_| sources.store.is_live(key)) else {
@@ -274,7 +274,7 @@ impl Facts {
     fn workload(&self, sources: &Sources<'_>, object: &ObjectState, kind: &WorkloadKind) -> (Vec<Made>, Option<u64>) {
         let key = object.key();
         let mut troubles = self.troubles_of_workload(key, sources.wall_ms);
-        let own_status = Indexed { object, sources, facts: self, troubles: &troubles }.status(kind.status);
+        let own_status = Indexed { object, sources, indexes: self, troubles: &troubles }.status(kind.status);
         troubles.are_ports_held = own_status.are_ports_held;
         let mut made = self.render_plain(sources, object);
         made.newest_ms = made.newest_ms.max(own_status.newest_ms);
@@ -309,7 +309,7 @@ impl Facts {
     /// Its Deployment determines its replicas and reports its problems.
     fn replica_set_of_deployment(&self, sources: &Sources<'_>, object: &ObjectState) -> (Vec<Made>, Option<u64>) {
         let troubles = &Troubles::default();
-        let own_status = Indexed { object, sources, facts: self, troubles }.status(replica_set_status);
+        let own_status = Indexed { object, sources, indexes: self, troubles }.status(replica_set_status);
         let mut made = self.render_plain(sources, object);
         made.newest_ms = made.newest_ms.max(own_status.newest_ms);
         let replicas = own_status.fields.get("replicas").cloned().unwrap_or_default();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_gossip::Instant;
 use skein_model::copies::Usage;
 
-use super::{Facts, Replica};
+use super::{Replica, ReplicaInputs};
 
 /// How long a pod waits after the first failure. One that passes takes a new promotion and a new mount.
 const FAILING_AFTER: Duration = Duration::from_secs(15);
@@ -25,15 +25,15 @@ pub(super) struct Failing {
 }
 
 impl Replica {
-    pub(super) fn note_failures(&mut self, facts: &Facts<'_>) {
-        let Facts { now, observed, .. } = *facts;
+    pub(super) fn note_failures(&mut self, inputs: &ReplicaInputs<'_>) {
+        let ReplicaInputs { now, observed, .. } = *inputs;
         let is_mounted = self.is_mounted(observed);
         let mut failing = std::mem::take(&mut self.failing);
         failing.mounted_since = is_mounted.then(|| failing.mounted_since.unwrap_or(now));
         let is_steady = failing.mounted_since.is_some_and(|since| now.since(since) >= STEADY_AFTER);
         // Catching up may take hours, while another node could run the pod at once.
-        let is_behind = facts.volume.record.as_ref().is_some_and(|record| !record.whole.contains(&facts.me));
-        if facts.usage < Usage::Wanted || is_steady {
+        let is_behind = inputs.volume.record.as_ref().is_some_and(|record| !record.whole.contains(&inputs.me));
+        if inputs.usage < Usage::Wanted || is_steady {
             failing.series = None;
         } else if !is_mounted && (observed.has_failed_here || is_behind) {
             failing.series.get_or_insert((now, false)).1 |= observed.has_failed_here;

@@ -11,7 +11,7 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Rng};
 use skein_model::copies::{Link, Order, Record, Service, Serving, Usage};
 
-use super::{Facts, Proposal, Then, Transition};
+use super::{Proposal, ReplicaInputs, Then, Transition};
 
 /// How long a new service waits for the whole copies of reachable nodes. After a power cut they start at about the same time, and one of
 /// them may be the newer.
@@ -32,7 +32,7 @@ pub(super) fn begin(record: &Record, rng: &mut Rng) -> Service {
 /// [`COMPARE_TIME`].
 pub(super) fn step(
     service: &mut Service,
-    facts: &Facts<'_>,
+    inputs: &ReplicaInputs<'_>,
     record: &Record,
     waits_for: &dyn Fn(&NodeId) -> bool,
     is_uncompared: bool,
@@ -42,38 +42,38 @@ pub(super) fn step(
         // A restarted daemon has not heard of its own promotion again. If a majority does not know it either, its voters were removed.
         return Some(Proposal { record: record.next(), then: Then::Order(Order::Keep), transition: None });
     }
-    service.bytes = facts.volume.bytes;
-    let is_salvaging = facts.has_salvage && facts.volume.awaits_salvage();
-    service.salvage = if is_salvaging { facts.volume.salvage.clone() } else { String::new() };
-    service.check.clone_from(&facts.volume.check);
+    service.bytes = inputs.volume.bytes;
+    let is_salvaging = inputs.has_salvage && inputs.volume.awaits_salvage();
+    service.salvage = if is_salvaging { inputs.volume.salvage.clone() } else { String::new() };
+    service.check.clone_from(&inputs.volume.check);
     service.copies = record.members.iter().chain(service.required.keys()).copied().collect();
-    service.copies.remove(&facts.me);
-    let serving = facts.observed.serving.as_ref().filter(|serving| serving.service.epoch == service.epoch)?;
+    service.copies.remove(&inputs.me);
+    let serving = inputs.observed.serving.as_ref().filter(|serving| serving.service.epoch == service.epoch)?;
     let link = |node: &NodeId| serving.links.get(node).copied().unwrap_or_default();
     if record.whole.iter().any(|node| link(node) == Link::Ahead) {
-        return Some(resign(facts.me, record));
+        return Some(resign(inputs.me, record));
     }
-    let is_wanted = facts.usage >= Usage::Wanted;
+    let is_wanted = inputs.usage >= Usage::Wanted;
     // Once an unmount is ordered, it must be seen to be over: otherwise an old observation would pass for the new mount.
     service.mount = match service.mount {
         _ if is_salvaging => false,
-        true => facts.usage > Usage::Unused,
+        true => inputs.usage > Usage::Unused,
         false => is_wanted && record.in_use && !serving.service.mount && !serving.is_mounted,
     };
 
     let mut next = record.clone();
     next.in_use = is_wanted || service.mount || serving.is_mounted;
-    note_copy(&mut next, facts, serving);
-    next.members = members(service, serving, facts, record);
+    note_copy(&mut next, inputs, serving);
+    next.members = members(service, serving, inputs, record);
     let has_diverged = |node: &NodeId| matches!(link(node), Link::Ahead | Link::Differs);
     next.abandoned.extend(next.members.extract_if(.., has_diverged));
-    next.abandoned.retain(|node| !(facts.has_left)(node));
+    next.abandoned.retain(|node| !(inputs.has_left)(node));
     // A whole copy that has not connected yet may be the newer, and one made from this copy must not pass for its equal.
     let is_awaited = |node: &NodeId| {
-        *node != facts.me && matches!(link(node), Link::Down | Link::Stalling) && (is_uncompared || waits_for(node))
+        *node != inputs.me && matches!(link(node), Link::Down | Link::Stalling) && (is_uncompared || waits_for(node))
     };
     let may_be_older = record.whole.iter().any(is_awaited);
-    for node in record.members.intersection(&next.members).filter(|node| **node != facts.me) {
+    for node in record.members.intersection(&next.members).filter(|node| **node != inputs.me) {
         if may_be_older && !record.whole.contains(node) {
             continue;
         }
@@ -88,7 +88,7 @@ pub(super) fn step(
     let is_leaving =
         |node: &&NodeId| (link(node) == Link::Stalling && !waits_for(node)) || !next.members.contains(node);
     let leaving: BTreeSet<NodeId> = service.required.keys().filter(is_leaving).copied().collect();
-    next.whole.retain(|node| *node == facts.me || (service.required.contains_key(node) && !leaving.contains(node)));
+    next.whole.retain(|node| *node == inputs.me || (service.required.contains_key(node) && !leaving.contains(node)));
     if injected::is(Bug::FlushBeforeRemoval) {
         service.required.retain(|node, _| !leaving.contains(node));
     }
@@ -124,17 +124,17 @@ fn transition(record: &Record, next: &Record) -> Option<Transition> {
 }
 
 /// Puts what others need to know of the primary's copy into the record.
-fn note_copy(record: &mut Record, facts: &Facts<'_>, serving: &Serving) {
-    let observed = facts.observed;
+fn note_copy(record: &mut Record, inputs: &ReplicaInputs<'_>, serving: &Serving) {
+    let observed = inputs.observed;
     record.bytes = record.bytes.max(observed.bytes);
-    if !facts.has_salvage {
+    if !inputs.has_salvage {
         return;
     }
     record.lineage.clone_from(&observed.lineage);
     // A size that sways around a step must not cost a decision each time.
     let is_close = |noted: u64| noted.abs_diff(observed.used_bytes) <= noted / 5;
     record.used_bytes = record.used_bytes.filter(|noted| is_close(*noted)).or(Some(observed.used_bytes));
-    if let Some(salvage) = serving.salvage.as_ref().filter(|salvage| salvage.request == facts.volume.salvage) {
+    if let Some(salvage) = serving.salvage.as_ref().filter(|salvage| salvage.request == inputs.volume.salvage) {
         record.salvage = Some(salvage.clone());
     }
 }
@@ -145,16 +145,16 @@ fn has_confirmed(service: &Service, serving: &Serving, node: &NodeId) -> bool {
 }
 
 /// The next members on the way to the leader's targets. A whole copy is dropped only once all targets are whole and reachable.
-fn members(service: &Service, serving: &Serving, facts: &Facts<'_>, record: &Record) -> BTreeSet<NodeId> {
-    let targets = facts.volume.targets();
-    let has_arrived = targets.is_subset(&record.whole) && targets.is_subset(facts.alive);
+fn members(service: &Service, serving: &Serving, inputs: &ReplicaInputs<'_>, record: &Record) -> BTreeSet<NodeId> {
+    let targets = inputs.volume.targets();
+    let has_arrived = targets.is_subset(&record.whole) && targets.is_subset(inputs.alive);
     let stays =
         |node: &&NodeId| targets.is_empty() || targets.contains(node) || (record.whole.contains(node) && !has_arrived);
     // A former member may be deleting its copy, so what it has confirmed must be forgotten first.
     let is_forgotten = |node: &NodeId| !service.required.contains_key(node) && !serving.links.contains_key(node);
     let may_join = |node: &&NodeId| !record.abandoned.contains(node) && is_forgotten(node);
     let members = record.members.iter().filter(stays).chain(targets.iter().filter(may_join));
-    members.filter(|node| !(facts.has_left)(node)).copied().chain([facts.me]).collect()
+    members.filter(|node| !(inputs.has_left)(node)).copied().chain([inputs.me]).collect()
 }
 
 /// Breaks the rule that an unknown outcome changes nothing, in builds with injected bugs.

@@ -73,7 +73,7 @@ impl Scene {
         self.now += Duration::from_secs(1);
         let Scene { replica, volume, observed, usage, alive, unfit, is_distrusted, now, rng } = self;
         let has_left = &|_: &NodeId| false;
-        let facts = Facts {
+        let inputs = ReplicaInputs {
             me: ME,
             name: "me",
             now: *now,
@@ -91,7 +91,7 @@ impl Scene {
             is_primary_restarting: false,
             has_extended_leases: false,
         };
-        replica.step(&facts, rng).map(|proposal| proposal.record)
+        replica.step(&inputs, rng).map(|proposal| proposal.record)
     }
 
     /// Takes the next proposal, which is acknowledged or stays unknown.

@@ -21,7 +21,7 @@ impl History {
     /// The deleted claim with this uid, and the operation that deleted it.
     #[must_use]
     pub fn deleted_claim(&self, uid: &str) -> Option<(&Operation, &Object)> {
-        let is_it = |it: &Object| it.name.is_claim() && it.key.uid(&self.facts.cluster).to_string() == uid;
+        let is_it = |it: &Object| it.name.is_claim() && it.key.uid(&self.context.cluster).to_string() == uid;
         let place = self.objects.iter().position(is_it)?;
         let deletes = |operation: &&Operation| operation.parts.get(&place).is_some_and(|part| part.deletes);
         Some((self.operations.iter().find(deletes)?, &self.objects[place]))
@@ -70,7 +70,7 @@ impl History {
         Volume {
             name: claim.name.clone(),
             key: claim.key.clone(),
-            uid: claim.key.uid(&self.facts.cluster).to_string(),
+            uid: claim.key.uid(&self.context.cluster).to_string(),
             fields: claim.fields.clone(),
             is_indirect,
         }

@@ -48,7 +48,7 @@ impl History {
     /// The claim whose data a conversion of this name concerns: the present one, unless a conversion has ended another and was interrupted.
     #[must_use]
     pub fn to_convert(&self, name: &Name) -> Option<&Object> {
-        let lineage = Lineage::of(&self.objects, &self.facts.cluster);
+        let lineage = Lineage::of(&self.objects, &self.context.cluster);
         let is_interrupted = |claim: &&Object| {
             claim.deletion().is_some_and(|write| claim.writes[write].message().manager == CONVERTER)
                 && lineage.last_with_data_of(claim).key == claim.key

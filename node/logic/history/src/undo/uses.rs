@@ -178,7 +178,7 @@ impl<'a> Planner<'a> {
 
     /// What the plan deletes, and the dependents that go with that, by uid.
     pub(super) fn going(&self) -> BTreeMap<String, &'a Object> {
-        let uid = |object: &Object| object.key.uid(&self.history.facts.cluster).to_string();
+        let uid = |object: &Object| object.key.uid(&self.history.context.cluster).to_string();
         let deleted = self.names(Action::Delete).into_iter().filter_map(|name| self.history.current(&name));
         let mut going: BTreeMap<String, &Object> = deleted.map(|object| (uid(object), object)).collect();
         if going.is_empty() {

@@ -122,7 +122,7 @@ impl<'a> Planner<'a> {
         if last.deleted_ms.is_none() {
             return self.plan.leave(volume, format!("{volume} has ended, and {claim} has its data now"));
         }
-        let uid = last.key.uid(&history.facts.cluster);
+        let uid = last.key.uid(&history.context.cluster);
         self.plan.missing.push(format!(
             "{volume} has ended by its policy Delete; if skein trash lists the data of {claim}, this brings it back: skein undo {uid}"
         ));

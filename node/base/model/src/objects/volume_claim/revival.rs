@@ -23,7 +23,7 @@ use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, Kind, LeafPath, NameKey, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 
-use super::trash::{CopyFacts, Entry, MAX_DISK_PERCENT, Stage};
+use super::trash::{Entry, MAX_DISK_PERCENT, ReplicaInfo, Stage};
 use super::{Flag, NODE_NOTE, VOLUME_KIND, VOLUME_NOTE, VOLUME_PREFIX, VOLUMES_FOLDER, VolumeClaim, volume_name};
 use crate::copies::{CopyState, DEFAULT_COUNT, Note, Record, Volume};
 use crate::objects::home::FolderState;
@@ -385,7 +385,7 @@ fn is_unused(entry: &Entry) -> bool {
 }
 
 fn newest_record<'a>(own: &OfClaim<'a>) -> Option<&'a Record> {
-    let copies: Vec<&'a CopyFacts> = own.values().copied().filter_map(|entry| entry.copy.as_ref()).collect();
+    let copies: Vec<&'a ReplicaInfo> = own.values().copied().filter_map(|entry| entry.copy.as_ref()).collect();
     let epoch = copies.iter().map(|copy| copy.epoch).max()?;
     let records = copies.into_iter().filter_map(|copy| copy.record.as_ref());
     records.filter(|record| record.epoch == epoch).max_by_key(|record| record.version)
@@ -399,7 +399,7 @@ fn current_copy(own: &OfClaim<'_>, record: &Record) -> Option<NodeId> {
     }
     let is_sound = |node: &&NodeId| {
         let copy = own.get(*node).filter(|entry| entry.has_data()).and_then(|entry| entry.copy.as_ref());
-        let is_complete = |copy: &CopyFacts| copy.state == CopyState::Complete && copy.origin == record.origin;
+        let is_complete = |copy: &ReplicaInfo| copy.state == CopyState::Complete && copy.origin == record.origin;
         record.whole.contains(*node) && copy.is_some_and(is_complete)
     };
     // Only the primary is sure to know of a copy that has fallen behind.

@@ -25,14 +25,14 @@ pub struct Entry {
     /// The room that the data takes, once that is measured.
     pub bytes: Option<u64>,
     /// `None`: it is a folder.
-    pub copy: Option<CopyFacts>,
+    pub copy: Option<ReplicaInfo>,
     /// Where the data is.
     pub stage: Stage,
 }
 
-/// What a node knew of a replicated volume when its claim was deleted.
+/// A node's replica state at the time that the volume's claim was deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyFacts {
+pub struct ReplicaInfo {
     /// What its copy is good for.
     pub state: CopyState,
     /// See [`Record::origin`].
@@ -60,7 +60,7 @@ pub enum Stage {
 impl Entry {
     /// The entry of data that has not been moved yet.
     #[must_use]
-    pub fn in_place(claim: ObjectKey, deleted_ms: u64, copy: Option<CopyFacts>) -> Self {
+    pub fn in_place(claim: ObjectKey, deleted_ms: u64, copy: Option<ReplicaInfo>) -> Self {
         Entry { claim, deleted_ms, bytes: None, copy, stage: Stage::InPlace }
     }
 
@@ -68,7 +68,7 @@ impl Entry {
     #[must_use]
     pub fn of_heir(&self, deleted_ms: u64) -> Option<Self> {
         let Stage::Returned(heir) = &self.stage else { return None };
-        let unused = |copy: &CopyFacts| CopyFacts { state: CopyState::Complete, epoch: 0, record: None, ..*copy };
+        let unused = |copy: &ReplicaInfo| ReplicaInfo { state: CopyState::Complete, epoch: 0, record: None, ..*copy };
         Some(Entry::in_place(heir.clone(), deleted_ms, self.copy.as_ref().map(unused)))
     }
 

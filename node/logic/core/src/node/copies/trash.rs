@@ -11,7 +11,7 @@ use skein_model::copies::{CopyState, Observed, Record};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::persistent_volume::{PersistentVolume, claim_of};
 use skein_model::objects::volume_claim::revival::Revived;
-use skein_model::objects::volume_claim::trash::{CopyFacts, DISPLACED_ANNOTATION, Entry};
+use skein_model::objects::volume_claim::trash::{DISPLACED_ANNOTATION, Entry, ReplicaInfo};
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND, VOLUME_PREFIX, VolumeClaim, volume_name};
 use skein_model::status::Event;
 use skein_retention::{Item, KEEP_MS, Policy, Review, Stay, Tombstone};
@@ -85,8 +85,8 @@ impl Node {
             Some(volume) => volume.record.clone(),
             None => self.copies.deletions.known.get(claim).and_then(|(_, record)| record.clone()),
         };
-        let facts = CopyFacts { state: observed.state, origin: observed.origin, epoch: observed.epoch, record };
-        Entry::in_place(claim.clone(), self.claim_deleted_ms(now, claim), Some(facts))
+        let info = ReplicaInfo { state: observed.state, origin: observed.origin, epoch: observed.epoch, record };
+        Entry::in_place(claim.clone(), self.claim_deleted_ms(now, claim), Some(info))
     }
 
     /// What this node knows about the data of these deleted claims, each given with its stored [`Stay`]. The caller stores the stays that

@@ -5,14 +5,14 @@ use skein_gossip::random::from_seed;
 use super::*;
 
 const ME: NodeId = NodeId([1; 32]);
-const IN_PAIR: Facts =
-    Facts { pair: Some(7), backing: Backing::Shared, may_claim: true, needs_marker: false, stake: Stake::Idle };
+const IN_PAIR: WitnessInputs =
+    WitnessInputs { pair: Some(7), backing: Backing::Shared, may_claim: true, needs_marker: false, stake: Stake::Idle };
 
 /// Steps from a time in seconds until a request is sent; that, and when.
-fn next(witness: &mut Witness, from_s: u64, facts: Facts) -> (Request, Instant) {
+fn next(witness: &mut Witness, from_s: u64, inputs: WitnessInputs) -> (Request, Instant) {
     let mut now = Instant::from_millis(from_s * 1000);
     loop {
-        match witness.step(now, facts, &mut from_seed(1)) {
+        match witness.step(now, inputs, &mut from_seed(1)) {
             Some(request) => return (request, now),
             None => now = witness.wake().unwrap(),
         }
@@ -29,7 +29,7 @@ fn an_open_check_delays_no_claim() {
     for (stake, at_ms) in [(Stake::HasLeasedPods, 100_500), (Stake::Idle, 102_500), (Stake::LacksCopy, 104_500)] {
         let mut witness = Witness::new(Instant::ZERO);
         assert_eq!(next(&mut witness, 99, IN_PAIR).0, Request::Check(Some(7)));
-        let alone = Facts { backing: Backing::None, stake, ..IN_PAIR };
+        let alone = WitnessInputs { backing: Backing::None, stake, ..IN_PAIR };
         assert_eq!(next(&mut witness, 100, alone), (Request::Claim(7), Instant::from_millis(at_ms)));
         assert_eq!(witness.spent(), Some(7));
     }
@@ -49,7 +49,11 @@ fn a_slow_answer_is_remembered() {
 fn a_witness_that_takes_no_marker_is_silent() {
     let mut witness = Witness::new(Instant::ZERO);
     for _ in 0..SILENT_AFTER {
-        let sent = next(&mut witness, 0, Facts { needs_marker: true, backing: Backing::Own, ..Facts::default() });
+        let sent = next(
+            &mut witness,
+            0,
+            WitnessInputs { needs_marker: true, backing: Backing::Own, ..WitnessInputs::default() },
+        );
         assert!(matches!(sent.0, Request::Mark(_)));
         reply(&mut witness, sent, 0, None);
     }
@@ -68,7 +72,7 @@ fn an_old_pair_is_renewed() {
 
 #[test]
 fn a_cut_cable_does_not_make_the_witness_slow() {
-    let alone = Facts { backing: Backing::None, may_claim: false, ..IN_PAIR };
+    let alone = WitnessInputs { backing: Backing::None, may_claim: false, ..IN_PAIR };
     for is_healed in [false, true] {
         let mut witness = Witness::new(Instant::ZERO);
         let sent = next(&mut witness, 0, IN_PAIR);
@@ -88,7 +92,7 @@ fn a_cut_cable_does_not_make_the_witness_slow() {
 fn a_claim_that_wins_late_is_slow() {
     let mut witness = Witness::new(Instant::ZERO);
     next(&mut witness, 99, IN_PAIR);
-    let sent = next(&mut witness, 100, Facts { backing: Backing::None, ..IN_PAIR });
+    let sent = next(&mut witness, 100, WitnessInputs { backing: Backing::None, ..IN_PAIR });
     reply(&mut witness, sent, 8, Some(WitnessReply::ClaimedBy(ME)));
     assert_eq!(*witness.health(), Health::Slow { seconds: 9 });
 }

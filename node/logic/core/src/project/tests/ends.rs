@@ -121,10 +121,10 @@ fn a_pod_has_as_long_as_it_was_given_and_is_not_waited_for_if_that_is_nothing_an
     assert_eq!(rig.see(&api("Pod", "solo")), None);
     rig.report_node(1);
     assert_eq!(rig.see(&api("Pod", "solo")), None);
-    assert_eq!(rig.projections[0].facts.given_up.len(), 2);
+    assert_eq!(rig.projections[0].indexes.given_up.len(), 2);
     rig.forget_pod(1, &solo, &write);
     rig.refresh(0);
-    assert_eq!(rig.projections[0].facts.given_up.len(), 1);
+    assert_eq!(rig.projections[0].indexes.given_up.len(), 1);
 }
 
 #[test]

@@ -53,7 +53,7 @@ proptest! {
             rig.edit(0, &set, &[edit]);
             rig.refresh(0);
             let [web, set] = [&web(), &set].map(|key| rig.stores[0].object(key).unwrap());
-            prop_assert_eq!(rig.projections[0].facts.rollouts.of(web), RolloutSpec::of(web));
+            prop_assert_eq!(rig.projections[0].indexes.rollouts.of(web), RolloutSpec::of(web));
             let parsed = PodSetSpec::of(set);
             prop_assert_eq!(Revision::of(set), Revision { number: parsed.revision, rolled_out: parsed.rolled_out });
         }

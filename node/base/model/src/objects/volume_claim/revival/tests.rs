@@ -34,8 +34,8 @@ fn record(primary: NodeId, epoch: u64, whole: &[NodeId]) -> Record {
 }
 
 fn copy(stage: Stage, epoch: u64, record: &Record) -> Vec<Entry> {
-    let facts = CopyFacts { state: CopyState::Complete, origin: ORIGIN, epoch, record: Some(record.clone()) };
-    vec![Entry { stage, ..Entry::in_place(key(1), 5, Some(facts)) }]
+    let info = ReplicaInfo { state: CopyState::Complete, origin: ORIGIN, epoch, record: Some(record.clone()) };
+    vec![Entry { stage, ..Entry::in_place(key(1), 5, Some(info)) }]
 }
 
 fn chosen(former: &Former, entries: &Entries, accept_stale: bool) -> Result<NodeId, Obstacle> {
@@ -125,8 +125,8 @@ fn a_copy_that_came_back_and_was_never_served_comes_back_again() {
     let returned = copy(Stage::Returned(key(2)), 1, &record(A, 1, &[A, B]));
     let choose = |own: Option<(Stage, u64)>| {
         let own = own.map(|(stage, epoch)| {
-            let facts = CopyFacts { state: CopyState::Complete, origin: ORIGIN, epoch, record: None };
-            Entry { stage, ..Entry::in_place(key(2), 6, Some(facts)) }
+            let info = ReplicaInfo { state: CopyState::Complete, origin: ORIGIN, epoch, record: None };
+            Entry { stage, ..Entry::in_place(key(2), 6, Some(info)) }
         });
         second.choose(&Entries::from([(A, returned.iter().cloned().chain(own).collect())]), None, false)
     };

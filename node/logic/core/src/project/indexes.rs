@@ -43,8 +43,8 @@ use super::{ApiRef, Made, Sources, Unit, metadata};
 const PROVIDER_PREFIX: &str = "skein://";
 
 #[derive(Debug, Default)]
-pub(super) struct Facts {
-    pub(super) nodes: BTreeMap<NodeId, NodeFacts>,
+pub(super) struct Indexes {
+    pub(super) nodes: BTreeMap<NodeId, IndexedNode>,
     /// Which node a Node object stands for.
     provider: BTreeMap<ObjectKey, NodeId>,
     pub(super) bids: Bids,
@@ -94,9 +94,9 @@ pub(super) struct Facts {
     nodes_of: BTreeMap<ObjectKey, BTreeSet<NodeId>>,
 }
 
-/// What is known of a node.
+/// A node's entry in the indexes.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct NodeFacts {
+pub(super) struct IndexedNode {
     pub(super) name: Arc<str>,
     pub(super) address: Arc<str>,
     pub(super) alive: bool,
@@ -112,7 +112,7 @@ pub(super) struct NodeFacts {
     pub(super) turned_ms: u64,
 }
 
-impl NodeFacts {
+impl IndexedNode {
     /// Whether what it has last reported of a slot's pod may have stopped being true.
     pub(super) fn has_lost(&self, slot: &ObjectKey) -> bool {
         !self.alive && !self.restart.as_ref().is_some_and(|restart| restart.keeps(slot))
@@ -136,7 +136,7 @@ pub(super) struct Reported {
     pub(super) write: WriteId,
 }
 
-impl Facts {
+impl Indexes {
     /// Applies changes and returns the affected units.
     pub(super) fn take_in(&mut self, sources: &Sources<'_>, changes: &BTreeSet<StoreChange>) -> BTreeSet<Unit> {
         let mut open = BTreeSet::new();
@@ -289,7 +289,7 @@ impl Facts {
             false if old.alive || old.turned_ms > 0 => sources.wall_ms,
             _ => old.turned_ms,
         });
-        let facts = NodeFacts {
+        let node = IndexedNode {
             name,
             api: status.as_ref().map_or("".into(), |status| status.api_address.as_str().into()),
             is_networked: status.as_ref().is_some_and(|status| status.network.key.is_some()),
@@ -299,13 +299,13 @@ impl Facts {
             left: members.get(&id).is_some_and(|member| !member.is_active()),
             turned_ms,
         };
-        if self.nodes.get(&id) != Some(&facts) {
+        if self.nodes.get(&id) != Some(&node) {
             open.extend(self.runs_on.get(&id).into_iter().flatten().map(|slot| Unit::Pods(slot.clone())));
             open.insert(Unit::Events(id));
             open.extend(self.balancers.iter().cloned().map(Unit::Object));
             let kept = self.homes.iter().filter(|(_, home)| **home == id);
             open.extend(kept.map(|(claim, _)| Unit::Object(claim.clone())));
-            self.nodes.insert(id, facts);
+            self.nodes.insert(id, node);
         }
         self.learn_traits(sources, id, open);
     }
@@ -529,8 +529,8 @@ impl Facts {
             Some((report.stamp, slots.collect::<BTreeMap<ObjectKey, String>>()))
         });
         // Another leader's report may now be the latest, so revisit all slots that were or are pending.
-        let all = |facts: &Self| -> Vec<Unit> {
-            facts.scheduling.values().flat_map(|(_, slots)| slots.keys().cloned().map(Unit::Pods)).collect()
+        let all = |indexes: &Self| -> Vec<Unit> {
+            indexes.scheduling.values().flat_map(|(_, slots)| slots.keys().cloned().map(Unit::Pods)).collect()
         };
         open.extend(all(self));
         match parsed {

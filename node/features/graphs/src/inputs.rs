@@ -35,8 +35,8 @@ pub(crate) struct Seen {
     pub(crate) heads: BTreeMap<Workload, Vec<WriteId>>,
 }
 
-/// What is new since then.
-pub(crate) struct Facts {
+/// The changes since the observer's last read.
+pub(crate) struct ObserverInputs {
     pub(crate) seen: Seen,
     pub(crate) pods: Vec<Pod>,
     /// Each with the time of its last write.
@@ -50,7 +50,7 @@ pub(crate) fn is_workload(resource: &Resource) -> bool {
     UPDATED.contains(&resource) || OTHERS.contains(&resource)
 }
 
-pub(crate) fn read(node: &Node, before: &Seen) -> Facts {
+pub(crate) fn read(node: &Node, before: &Seen) -> ObserverInputs {
     let (mut seen, mut pods, mut workloads) = (Seen::default(), Vec::new(), Vec::new());
     let me = node.me();
     let own = node.store().reports().filter(|(author, ..)| **author == me);
@@ -73,7 +73,7 @@ pub(crate) fn read(node: &Node, before: &Seen) -> Facts {
     }
     let others = node.store().members().iter().filter(|member| member.is_active() && member.id != me);
     let peers = others.map(|member| (member.name.clone(), node.alive().contains(&member.id))).collect();
-    Facts { seen, pods, workloads, peers, is_shutting_down: node.status().is_shutting_down }
+    ObserverInputs { seen, pods, workloads, peers, is_shutting_down: node.status().is_shutting_down }
 }
 
 /// The workload that has a key, or owns its object.

@@ -23,7 +23,7 @@ use skein_netplan::ingress::INGRESS_KIND;
 use skein_status::drill::Forecast;
 use skein_status::membership::Exclusion;
 use skein_status::votes::Votes;
-use skein_status::{Backups, Checkup, FailingTarget, IngressProblem, MAX_TROUBLES, MergedValue, SiteFacts};
+use skein_status::{Backups, Checkup, FailingTarget, IngressProblem, MAX_TROUBLES, MergedValue, SiteInputs};
 use skein_values::copies::Remedy;
 use skein_wire::{LeaderInfo, PeerInfo};
 
@@ -59,7 +59,7 @@ pub struct Overview {
     /// The targets of notifications that keep failing.
     pub failing_targets: Vec<FailingTarget>,
     /// Where the nodes are.
-    pub sites: SiteFacts,
+    pub sites: SiteInputs,
     /// The ServiceAccounts that need a majority.
     pub strict_accounts: Vec<(ApiRef, Consistency)>,
     /// Whether this node refuses them now.
@@ -73,7 +73,7 @@ pub struct Overview {
 }
 
 /// The node, as the routes that only read see it, so that they can be tested without a cluster.
-pub trait FactSource: Send + Sync {
+pub trait InputSource: Send + Sync {
     /// All members, those that left included.
     fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>>;
 
@@ -97,7 +97,7 @@ pub trait FactSource: Send + Sync {
     fn state_hash(&self) -> BoxFuture<'_, Result<String, AdminError>>;
 }
 
-impl FactSource for Inspector {
+impl InputSource for Inspector {
     fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>> {
         let refused = self.handle.net.refused();
         async move { self.handle.query(move |node, _| peers(node, &refused)).await.map_err(AdminError::from) }.boxed()
