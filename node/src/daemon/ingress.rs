@@ -105,11 +105,11 @@ impl Proxy {
     }
 
     async fn renew_certificates(&self, latest: &watch::Sender<Arc<Desired>>) {
-        let mut asked = acme::Asked::default();
+        let mut last_checked = acme::LastChecked::default();
         loop {
             sleep(POLL_INTERVAL).await;
             let desired = latest.borrow().clone();
-            if let Err(why) = acme::renew(self, &desired, &mut asked, now_s()).await {
+            if let Err(why) = acme::renew(self, &desired, &mut last_checked, now_s()).await {
                 warn!("a certificate could not be ordered: {why}");
                 sleep(FAILURE_PAUSE).await;
             }

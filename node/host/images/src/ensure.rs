@@ -3,9 +3,9 @@
 //!
 //! An engine may reach a registry that skein cannot, through its own mirrors, certificates and proxies. So it is asked last.
 
-mod asked;
 mod logins;
 mod naming;
+mod requested;
 mod resolve;
 mod scope;
 

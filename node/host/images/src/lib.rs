@@ -6,7 +6,6 @@
 //! The daemon provides a [`Cluster`], and the runtime an [`Engine`].
 
 mod archive;
-mod asked;
 mod backup;
 mod chain;
 mod choice;
@@ -22,6 +21,7 @@ mod peers;
 mod plan;
 mod progress;
 mod report;
+mod requested;
 mod rights;
 mod room;
 mod scope;
@@ -47,7 +47,6 @@ use skein_gossip::NodeId;
 use skein_model::runtime::Login;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub use self::asked::ASKED_PREFIX;
 pub use self::backup::Running;
 pub use self::earlier::{Earlier, Unavailable};
 pub use self::endpoint::verbs::{Permissions, Row, VERBS_PATH};
@@ -56,6 +55,7 @@ pub use self::ensure::{Ensured, ImageRequest};
 pub use self::oci::Digest;
 pub use self::progress::size;
 pub use self::report::{Peer, Report, Tag, View, tag_key};
+pub use self::requested::ASKED_PREFIX;
 pub use self::rights::{Right, Rights};
 pub use self::room::Shortage;
 pub use self::service::{Config, Images};

@@ -18,7 +18,7 @@ use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress;
 
 use self::account::{Attempt, Stored};
-pub use self::advice::Asked;
+pub use self::advice::LastChecked;
 pub use self::settings::Settings;
 use crate::Desired;
 use crate::certificate::{CHAIN, Certificate, KEY};
@@ -117,7 +117,12 @@ fn is_due(secret: Option<&Value>, hosts: &[String], directory: &str, now_s: i64)
 ///
 /// # Errors
 /// When the attempt fails. The reason is also stored, and becomes a [`Problem`](crate::Problem) on all nodes.
-pub async fn renew(cluster: &impl Cluster, desired: &Desired, asked: &mut Asked, now_s: i64) -> Result<(), String> {
+pub async fn renew(
+    cluster: &impl Cluster,
+    desired: &Desired,
+    last_checked: &mut LastChecked,
+    now_s: i64,
+) -> Result<(), String> {
     if desired.routing.certificates.is_empty() || !cluster.is_in_charge().await {
         return Ok(());
     }
@@ -131,7 +136,7 @@ pub async fn renew(cluster: &impl Cluster, desired: &Desired, asked: &mut Asked,
             .then_some((&wanted.secret, attempt))
     });
     let Some((name, mut attempt)) = due else {
-        if let Err(why) = Box::pin(asked.ask_next(cluster, desired, now_s)).await {
+        if let Err(why) = Box::pin(last_checked.ask_next(cluster, desired, now_s)).await {
             tracing::warn!("it is unknown whether a certificate should be renewed early: {why}");
         }
         return Ok(());

@@ -19,11 +19,11 @@ const INTERVAL_S: i64 = 6 * 3600;
 /// How long asking may take.
 const ASK_LIMIT: Duration = Duration::from_secs(30);
 
-/// When this node last asked about each Secret, in seconds since the Unix epoch.
+/// When this node last requested renewal information for each Secret, in seconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub struct Asked(BTreeMap<NameIn, i64>);
+pub struct LastChecked(BTreeMap<NameIn, i64>);
 
-impl Asked {
+impl LastChecked {
     /// Asks about one certificate, if it is time to. If the authority wants it replaced, its Secret is marked as due.
     pub(super) async fn ask_next(
         &mut self,
@@ -94,7 +94,7 @@ mod tests {
     fn the_authority_is_asked_about_its_own_certificates_every_few_hours() {
         let acme = Settings::of(&json!({"data": {"directory": "https://ca"}}));
         let mut desired = Desired { acme, features: skein_model::release::Features::SUPPORTED, ..desired(&[]) };
-        let (mut secret, mut asked) = (tls_secret("tls.test").0, Asked::default());
+        let (mut secret, mut asked) = (tls_secret("tls.test").0, LastChecked::default());
         desired.secrets.insert(name("cert"), Arc::new(secret.clone()));
         assert!(asked.next(&desired, 0).is_none(), "it is the user's");
         secret["metadata"] = json!({"annotations": {ISSUER_ANNOTATION: "https://ca"}});

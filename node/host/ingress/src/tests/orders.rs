@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use super::*;
-use crate::acme::{self, Asked, Settings};
+use crate::acme::{self, LastChecked, Settings};
 use crate::certificate::{Certificate, provider};
 
 /// The paths that an authority was asked for.
@@ -80,7 +80,7 @@ async fn a_lost_account_is_registered_again_and_an_order_outlasts_a_busy_authori
     let (log, cluster) = (Log::default(), Account::default());
     let mut desired = Desired { acme: authority(log.clone()).await, ..desired(&[]) };
     for now_s in [0, 10_000, 20_000] {
-        Box::pin(acme::renew(&cluster, &desired, &mut Asked::default(), now_s)).await.unwrap_err();
+        Box::pin(acme::renew(&cluster, &desired, &mut LastChecked::default(), now_s)).await.unwrap_err();
         let secret = json!({"data": Value::Object(cluster.0.lock().unwrap().clone())});
         desired.secrets.insert((acme::ACCOUNT.0.into(), acme::ACCOUNT.1.into()), Arc::new(secret));
     }

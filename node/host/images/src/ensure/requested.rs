@@ -1,4 +1,4 @@
-//! The image that a pod's workload asks for, by the rule of `crate::asked`.
+//! The image that a pod's workload asks for, by the rule of `crate::requested`.
 
 use super::Job;
 use crate::peers::QUESTION_LIMIT;
