@@ -36,7 +36,7 @@ use skein_compose::plan::{self, Along, Known};
 use skein_compose::{Cluster, Entry, Files, MAX_FILE_BYTES, Options, Problem, Project};
 
 use self::life::Typed;
-use self::up::Shown;
+use self::up::ProgressMode;
 use crate::args::compose::{ComposeFlags, ComposeVerb, Ending, UpFlags};
 use crate::client::{Client, ClientError};
 use crate::failure::{FAILED, Failure};
@@ -74,21 +74,21 @@ pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) ->
             name => options.runs_as = name?,
         }
     }
-    let shown = match flags.progress.as_str() {
-        "quiet" => Shown::Nothing,
-        "auto" if io::stdout().is_terminal() => Shown::Table,
-        _ => Shown::Lines,
+    let progress = match flags.progress.as_str() {
+        "quiet" => ProgressMode::Nothing,
+        "auto" if io::stdout().is_terminal() => ProgressMode::Table,
+        _ => ProgressMode::Lines,
     };
     match flags.verb {
         ComposeVerb::Config(flags) => Box::pin(look::config(client.ok(), &load(&options, &flags.named)?, &flags)).await,
-        ComposeVerb::Up(flags) => Box::pin(up::up(&client?, &options, &flags, shown)).await,
+        ComposeVerb::Up(flags) => Box::pin(up::up(&client?, &options, &flags, progress)).await,
         #[cfg(not(target_os = "linux"))]
         ComposeVerb::Migrate(_) => Err(crate::local_node::needed("skein compose migrate")),
         #[cfg(target_os = "linux")]
-        ComposeVerb::Migrate(flags) => Box::pin(migrate::run(client, &options, &flags, shown)).await,
+        ComposeVerb::Migrate(flags) => Box::pin(migrate::run(client, &options, &flags, progress)).await,
         ComposeVerb::Create(creating) => {
             let flags = UpFlags { no_start: true, creating, ..UpFlags::default() };
-            Box::pin(up::up(&client?, &options, &flags, shown)).await
+            Box::pin(up::up(&client?, &options, &flags, progress)).await
         }
         ComposeVerb::Version { short: true } => print(concat!(env!("CARGO_PKG_VERSION"), "\n")),
         ComposeVerb::Version { .. } => print(concat!("skein compose version ", env!("CARGO_PKG_VERSION"), "\n")),
@@ -96,25 +96,30 @@ pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) ->
         ComposeVerb::Run(flags) => {
             let client = client?;
             let project = load_to_deploy(&client, &options, &flags.invocation.words[..1]).await?;
-            Box::pin(session::run(&client, &project, &flags, shown)).await
+            Box::pin(session::run(&client, &project, &flags, progress)).await
         }
         ComposeVerb::Build(flags) => Box::pin(images::build(&client?, &load(&options, &flags.services)?, &flags)).await,
         ComposeVerb::Pull { ignore_pull_failures, ignore_buildable, quiet, services } => {
             let how = images::Pulling { ignore_failures: ignore_pull_failures, ignore_buildable, quiet };
             Box::pin(images::pull(&client?, &load(&options, &services)?, &services, how)).await
         }
-        verb => Box::pin(without_files(&client?, &options, verb, shown)).await,
+        verb => Box::pin(without_files(&client?, &options, verb, progress)).await,
     }
 }
 
 /// The verbs for which the project's name is enough.
-async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, shown: Shown) -> Result<(), Failure> {
+async fn without_files(
+    client: &Client,
+    options: &Options,
+    verb: ComposeVerb,
+    progress: ProgressMode,
+) -> Result<(), Failure> {
     let name = skein_compose::name(options, &Disk).map_err(|problems| refusal(&problems))?;
     let cluster = read(client, &name).await?;
     if cluster.record(&name)?.is_none() {
         note(format!("The cluster has no project {name}."));
     }
-    let mut typed = Typed { client, options, name, cluster, shown };
+    let mut typed = Typed { client, options, name, cluster, progress };
     match verb {
         ComposeVerb::Ps(flags) => {
             typed.warn_of_edits(&flags.named).await;
@@ -125,7 +130,7 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, sh
             typed.warn_of_edits(&flags.invocation.words[..1]).await;
             Box::pin(session::exec(client, &typed.cluster, &flags)).await
         }
-        ComposeVerb::Cp(flags) => Box::pin(inside::cp(client, &typed.cluster, &flags, shown)).await,
+        ComposeVerb::Cp(flags) => Box::pin(inside::cp(client, &typed.cluster, &flags, progress)).await,
         ComposeVerb::Top { format, services } => {
             let services = plan::select(&typed.cluster, Known::Name, &services, Along::Nothing)?;
             Box::pin(inside::top(client, &typed.cluster, &services, format)).await

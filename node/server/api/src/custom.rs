@@ -12,7 +12,7 @@ use skein_kube::status::Status;
 
 use super::access;
 use super::backend::ApiRef;
-use super::read::{self, Shown};
+use super::read::{self, ServedResource};
 use super::response::{ApiResponse, add_warnings, failure, json_answer};
 use super::routes::ApiRequest;
 use super::state::{ApiState, Call};
@@ -106,7 +106,7 @@ impl Request<'_> {
     }
 
     async fn answer(&self, verb: &str) -> Result<ApiResponse, Status> {
-        let (api, asked, shown) = (self.api, self.asked, Shown::Custom(self.view.clone()));
+        let (api, asked, shown) = (self.api, self.asked, ServedResource::Custom(self.view.clone()));
         let is_in_scope = self.served().definition().namespaced != self.namespace.is_empty();
         let answer = match (verb, self.name.is_empty()) {
             ("watch", _) => return read::watch(api, asked, shown, self.scope()).await,
@@ -121,14 +121,14 @@ impl Request<'_> {
         read::in_asked_form(asked, answer).await
     }
 
-    async fn get(&self, shown: &Shown) -> Result<ApiResponse, Status> {
+    async fn get(&self, served: &ServedResource) -> Result<ApiResponse, Status> {
         let found = self.api.backend.get(self.object(&self.name)).await?;
         let found = found.ok_or_else(|| self.served().not_found(&self.name))?;
         let object = self.view.show(self.api, &found).await?;
         if self.part == Part::Scale {
             return Ok(json_answer(StatusCode::OK, &self.served().scale(&object)?));
         }
-        read::one(self.asked, shown, &object, self.api.hub.version_of(&found))
+        read::one(self.asked, served, &object, self.api.hub.version_of(&found))
     }
 
     /// The response to a write.

@@ -23,11 +23,11 @@ use super::state::ApiState;
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
 
 pub(crate) mod list;
-mod shown;
+mod served;
 mod texts;
 
-use shown::Selector;
-pub(crate) use shown::Shown;
+use served::Selector;
+pub(crate) use served::ServedResource;
 pub(crate) use texts::Texts;
 
 /// The form in which a client wants objects.
@@ -84,13 +84,13 @@ pub async fn get(api: &ApiState, asked: &ApiRequest<'_>, target: &Target) -> Res
         Form::Table(..) => object(api, target).await?,
         Form::Object | Form::Metadata => Arc::new(managed(api, target).await?.0),
     };
-    one(asked, &Shown::BuiltIn(target.resource), &object.value, api.hub.version_of(&object))
+    one(asked, &ServedResource::BuiltIn(target.resource), &object.value, api.hub.version_of(&object))
 }
 
 /// Answers with one object, in the form that the client asked for.
 pub(crate) fn one(
     asked: &ApiRequest<'_>,
-    resource: &Shown,
+    resource: &ServedResource,
     object: &Value,
     version: u64,
 ) -> Result<ApiResponse, Status> {
@@ -146,7 +146,7 @@ pub fn accepts_object(asked: &ApiRequest<'_>) -> Result<(), Status> {
 pub(crate) async fn list(
     api: &ApiState,
     asked: &ApiRequest<'_>,
-    resource: Shown,
+    resource: ServedResource,
     namespace: Option<Arc<str>>,
 ) -> Result<ApiResponse, Status> {
     let form = form(asked)?;
@@ -175,7 +175,7 @@ pub(crate) async fn list(
 
 async fn fill(
     api: &ApiState,
-    resource: &Shown,
+    resource: &ServedResource,
     namespace: Option<Arc<str>>,
     selector: &Selector,
     mut page: Page,
@@ -208,7 +208,7 @@ async fn fill(
 pub(crate) async fn selected(
     api: &ApiState,
     asked: &ApiRequest<'_>,
-    resource: Shown,
+    resource: ServedResource,
     namespace: Option<Arc<str>>,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
     let selector = Selector::of(asked, &resource)?;
@@ -222,7 +222,7 @@ pub(crate) async fn selected(
 pub(crate) async fn watch(
     api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
-    resource: Shown,
+    resource: ServedResource,
     namespace: Option<Arc<str>>,
 ) -> Result<ApiResponse, Status> {
     let form = form(asked)?;
@@ -238,7 +238,7 @@ pub(crate) async fn watch(
     let bookmarks = asked.query.flag("allowWatchBookmarks")?;
     let [api_version, kind, _] = resource.names();
     let request = WatchRequest {
-        shown: resource.clone(),
+        served: resource.clone(),
         kind: resource.kind(),
         only: selector.name().filter(|_| namespace.is_some() || !resource.is_namespaced()).map(str::to_owned),
         client: Client::of(asked.call),
@@ -263,7 +263,7 @@ fn selects(selector: Selector) -> Selects {
     Box::new(move |object| selector.selects_rendered(object))
 }
 
-fn shape(texts: Arc<Texts>, resource: Shown, form: Form) -> Shape {
+fn shape(texts: Arc<Texts>, resource: ServedResource, form: Form) -> Shape {
     Box::new(move |object, version, first, bytes| {
         write_listed(&texts, &resource, form, (object, version), first, bytes);
     })
@@ -272,7 +272,7 @@ fn shape(texts: Arc<Texts>, resource: Shown, form: Form) -> Shape {
 /// Writes an object as lists and watches show it.
 fn write_listed(
     texts: &Texts,
-    resource: &Shown,
+    resource: &ServedResource,
     form: Form,
     object: (&Rendered, u64),
     columns: bool,
@@ -280,7 +280,9 @@ fn write_listed(
 ) {
     let render = |bytes: &mut Vec<u8>| render_listed(resource, form, object, columns, bytes);
     match (resource, form) {
-        (Shown::BuiltIn(resource), Form::Object) => texts.write(resource, object, Instant::now(), bytes, render),
+        (ServedResource::BuiltIn(resource), Form::Object) => {
+            texts.write(resource, object, Instant::now(), bytes, render)
+        }
         // A table shows ages, and a custom object is shown by its definition and its webhook as they are now.
         _ => render(bytes),
     }
@@ -288,7 +290,7 @@ fn write_listed(
 
 /// Tables are for people, and omit `managedFields`.
 fn render_listed(
-    resource: &Shown,
+    resource: &ServedResource,
     form: Form,
     (object, version): (&Rendered, u64),
     columns: bool,
@@ -331,7 +333,14 @@ fn resource_version(asked: &ApiRequest<'_>) -> Result<Option<u64>, Status> {
 }
 
 /// Writes one object in a form.
-fn write_object(resource: &Shown, form: Form, object: &Value, version: u64, columns: bool, bytes: &mut Vec<u8>) {
+fn write_object(
+    resource: &ServedResource,
+    form: Form,
+    object: &Value,
+    version: u64,
+    columns: bool,
+    bytes: &mut Vec<u8>,
+) {
     // Writing into memory does not fail.
     let _ = match form {
         Form::Object => {

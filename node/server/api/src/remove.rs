@@ -69,7 +69,7 @@ pub async fn collection(
         return Err(Status::method_not_allowed(asked.call.method.as_str()));
     }
     let options = options(asked)?;
-    let selected = read::selected(api, asked, read::Shown::BuiltIn(resource), namespace).await?;
+    let selected = read::selected(api, asked, read::ServedResource::BuiltIn(resource), namespace).await?;
     for object in selected.into_iter().filter(|object| !is_derived(resource, object)) {
         let text = |field: &str| object.value["metadata"][field].as_str().unwrap_or_default().into();
         let (namespace, name) = (text("namespace"), text("name"));

@@ -14,7 +14,7 @@ use skein_kube::{body, review};
 use super::backend::ApiRef;
 use super::hub::Client;
 use super::paths::{self, Route};
-use super::read::{self, Shown};
+use super::read::{self, ServedResource};
 use super::response::{ApiResponse, bytes_answer, json_answer};
 use super::state::{ApiState, Call};
 use super::table::Reply;
@@ -155,10 +155,10 @@ async fn collection(
         _ if reads(asked.call) && MEASURED.contains(&resource) => usage::list(api, asked, resource, namespace).await,
         _ if MEASURED.contains(&resource) => Err(not_allowed(asked.call)),
         _ if reads(asked.call) && asked.query.flag("watch")? => {
-            read::watch(api, asked, Shown::BuiltIn(resource), namespace).await
+            read::watch(api, asked, ServedResource::BuiltIn(resource), namespace).await
         }
         _ if logs::gone::is_asked(asked.call, resource) => logs::gone::list(api, asked, namespace).await,
-        _ if reads(asked.call) => read::list(api, asked, Shown::BuiltIn(resource), namespace).await,
+        _ if reads(asked.call) => read::list(api, asked, ServedResource::BuiltIn(resource), namespace).await,
         Method::POST => read::in_asked_form(asked, write::create(api, asked, resource, namespace).await?).await,
         Method::DELETE => remove::collection(api, asked, resource, namespace).await,
         _ => Err(not_allowed(asked.call)),

@@ -38,7 +38,7 @@ pub async fn list(
 ) -> Result<ApiResponse, Status> {
     plain(asked)?;
     let of = measured(resource);
-    let objects = read::selected(api, asked, read::Shown::BuiltIn(of), namespace).await?;
+    let objects = read::selected(api, asked, read::ServedResource::BuiltIn(of), namespace).await?;
     let items = metrics(api, of, &objects).await?;
     Ok(json_answer(StatusCode::OK, &usage::list(resource, &items)))
 }

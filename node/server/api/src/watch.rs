@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::backend::Rendered;
 use super::custom::is_missing;
 use super::hub::{Client, Entry, Refused, Snapshot, Start, Subscription};
-use super::read::Shown;
+use super::read::ServedResource;
 use super::read::list::piece_length;
 use super::response::{ApiResponse, set_content_type, too_many};
 use super::state::{ApiState, Call};
@@ -56,7 +56,7 @@ pub type Shape = Box<dyn Fn(&Rendered, u64, bool, &mut Vec<u8>) + Send + Sync>;
 /// A watch request.
 pub struct WatchRequest {
     /// The resource.
-    pub(crate) shown: Shown,
+    pub(crate) served: ServedResource,
     /// The kind.
     pub kind: Kind,
     /// One namespace, or all.
@@ -108,7 +108,7 @@ pub async fn serve(api: &Arc<ApiState>, call: &Call, request: WatchRequest) -> R
     })?;
     let out = share.out().clone();
     let mut ends = call.until_revoked(api, share);
-    if let Shown::Custom(view) = &request.shown
+    if let ServedResource::Custom(view) = &request.served
         && let Some(changed) = view.changed()
     {
         ends = changed.run_until_cancelled_owned(ends).map(drop).boxed();
@@ -144,7 +144,7 @@ async fn pieces(
     let mut initial = VecDeque::new();
     if request.begin == Begin::Present {
         let all = api.backend.list(request.kind.clone(), request.namespace.clone()).await?;
-        let all = request.shown.prepared(api, &all).await?;
+        let all = request.served.prepared(api, &all).await?;
         initial = all.into_iter().filter(|object| (request.selects)(object)).collect();
         // A client that waits for the bookmark which ends them does not resume from among them.
         if request.mark != Some(true) {
@@ -299,7 +299,7 @@ impl Watch {
                 changes.push((entry, [old, new]));
             }
         }
-        if let Shown::Custom(view) = &self.request.shown {
+        if let ServedResource::Custom(view) = &self.request.served {
             let mut values: Vec<Value> =
                 changes.iter().flat_map(|(_, both)| both).flatten().map(|it| (*it.value).clone()).collect();
             view.show_all(&self.api, &mut values).await?;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::holder::{Holder, interruptible};
 use super::steps::ASK_EVERY;
-use super::up::{self, INTERRUPTED, Shown};
+use super::up::{self, INTERRUPTED, ProgressMode};
 use super::{refresh, warn};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -48,10 +48,15 @@ pub(super) async fn for_up(
 }
 
 /// For a pod of `run`, which would otherwise wait for ever for a volume that is in use on another machine.
-pub(super) async fn for_run(client: &Client, cluster: &mut Cluster, pod: &Value, shown: Shown) -> Result<(), Failure> {
+pub(super) async fn for_run(
+    client: &Client,
+    cluster: &mut Cluster,
+    pod: &Value,
+    progress: ProgressMode,
+) -> Result<(), Failure> {
     let Some((machine, due)) = reach::needed_by(cluster, pod)? else { return Ok(()) };
     Box::pin(bring(client, cluster, &due, machine)).await?;
-    up::wait(client, cluster, &Vec::from_iter(due.services), false, None, shown).await
+    up::wait(client, cluster, &Vec::from_iter(due.services), false, None, progress).await
 }
 
 async fn bring(client: &Client, cluster: &mut Cluster, due: &Move, machine: &str) -> Result<(), Failure> {

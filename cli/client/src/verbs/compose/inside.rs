@@ -10,7 +10,7 @@ use skein_compose::Cluster;
 use skein_compose::progress::{self, Container};
 
 use super::note;
-use super::up::Shown;
+use super::up::ProgressMode;
 use crate::args::compose::{CpFlags, Listing};
 use crate::client::{Client, Output, Session, encode};
 use crate::failure::Failure;
@@ -205,9 +205,14 @@ fn of_service(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Runs `cp`. As in Docker, it copies from the first replica, and to all.
-pub(super) async fn cp(client: &Client, cluster: &Cluster, flags: &CpFlags, shown: Shown) -> Result<(), Failure> {
+pub(super) async fn cp(
+    client: &Client,
+    cluster: &Cluster,
+    flags: &CpFlags,
+    progress: ProgressMode,
+) -> Result<(), Failure> {
     if let Some(copy) = volume::Copy::of(cluster, flags)? {
-        return Box::pin(copy.run(client, cluster, shown)).await;
+        return Box::pin(copy.run(client, cluster, progress)).await;
     }
     match (of_service(&flags.source), of_service(&flags.target)) {
         (Some((service, source)), None) => {

@@ -4,7 +4,7 @@ use skein_compose::plan::{self, Along, DockerContainer, Here, Known, Step};
 use skein_compose::progress::{self, Stage};
 use skein_compose::{Cluster, Options, Record};
 
-use super::up::{self, Shown};
+use super::up::{self, ProgressMode};
 use super::{Disk, docker, images, inside, load, logs, note, refusal, steps, warn};
 use crate::args::compose::{DownFlags, Ending, KillFlags, RmFlags};
 use crate::client::Client;
@@ -17,7 +17,7 @@ pub(super) struct Typed<'a> {
     pub(super) options: &'a Options,
     pub(super) name: String,
     pub(super) cluster: Cluster,
-    pub(super) shown: Shown,
+    pub(super) progress: ProgressMode,
 }
 
 /// What a [`Here`] refers to.
@@ -149,7 +149,7 @@ impl Typed<'_> {
         self.end(&ending, &planned.ending, which.timeout).await?;
         Box::pin(super::edits::before(self.client, &mut self.cluster, (&self.name, &services), &planned.starting))
             .await?;
-        up::wait(self.client, &mut self.cluster, &services, wait, None, self.shown).await
+        up::wait(self.client, &mut self.cluster, &services, wait, None, self.progress).await
     }
 
     /// As in Docker, a service that is killed stays stopped whatever its `restart` says.

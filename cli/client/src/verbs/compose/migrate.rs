@@ -26,7 +26,7 @@ use self::address::Offer;
 pub(super) use self::machine::warn_of_changed_originals;
 use super::address::Stored;
 use super::life::Typed;
-use super::up::{self, Shown};
+use super::up::{self, ProgressMode};
 use super::{Disk, docker, load, look, note, read, refusal, steps, verdict, warn};
 use crate::args::compose::{Deploying, Ending};
 use crate::args::migrate::MigrateFlags;
@@ -47,7 +47,7 @@ pub(super) async fn run(
     client: Result<Client, Failure>,
     options: &Options,
     flags: &MigrateFlags,
-    shown: Shown,
+    progress: ProgressMode,
 ) -> Result<(), Failure> {
     if flags.dry_run && !flags.back {
         return Box::pin(report::dry_run(client.ok(), options, flags)).await;
@@ -59,7 +59,7 @@ pub(super) async fn run(
     }
     let request = Request { is_migrating: true, ..up::request(Some(status::read(&client).await?.machine))? };
     if flags.back {
-        return Box::pin(back::run(&client, options, flags, request, shown)).await;
+        return Box::pin(back::run(&client, options, flags, request, progress)).await;
     }
     let name = skein_compose::name(options, &Disk).map_err(|problems| refusal(&problems))?;
     let mut cluster = read(&client, &name).await?;
@@ -68,7 +68,7 @@ pub(super) async fn run(
     let (project, services) = load_with(options, &before)?;
     let deploying = flags.deploying();
     let request = Request { services, ..request };
-    let mover = Mover { client: &client, options, project: &project, deploying: &deploying, request, shown };
+    let mover = Mover { client: &client, options, project: &project, deploying: &deploying, request, progress };
     Box::pin(mover.run(cluster, flags, before)).await
 }
 
@@ -148,7 +148,7 @@ struct Mover<'a> {
     project: &'a Project,
     deploying: &'a Deploying,
     request: Request,
-    shown: Shown,
+    progress: ProgressMode,
 }
 
 impl Mover<'_> {
@@ -251,7 +251,7 @@ impl Mover<'_> {
             options: self.options,
             name: self.project.name.clone(),
             cluster,
-            shown: self.shown,
+            progress: self.progress,
         })
     }
 
@@ -294,7 +294,7 @@ impl Mover<'_> {
         machine::set_restart(&record.map(|record| record.parked).unwrap_or_default(), "no").await?;
         let (mut cluster, planned) =
             Box::pin(up::deploy(client, project, self.deploying, self.request.clone())).await?;
-        up::wait(client, &mut cluster, &planned.services, false, None, self.shown).await
+        up::wait(client, &mut cluster, &planned.services, false, None, self.progress).await
     }
 
     /// Ends the migration, whose claims have the newest data from now on.

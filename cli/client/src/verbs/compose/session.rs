@@ -10,7 +10,7 @@ use skein_compose::{Cluster, Project, path_of};
 use tokio::time::{Instant, sleep};
 
 use super::steps::{self, ASK_EVERY};
-use super::up::{self, INTERRUPTED, STANDSTILL_LIMIT, Shown};
+use super::up::{self, INTERRUPTED, ProgressMode, STANDSTILL_LIMIT};
 use super::{inside, note, read};
 use crate::args::compose::{ExecFlags, Invocation, RunFlags};
 use crate::client::{Client, encode};
@@ -56,7 +56,12 @@ pub(super) async fn exec(client: &Client, cluster: &Cluster, flags: &ExecFlags) 
 }
 
 /// Runs `run`.
-pub(super) async fn run(client: &Client, project: &Project, flags: &RunFlags, shown: Shown) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &Client,
+    project: &Project,
+    flags: &RunFlags,
+    progress: ProgressMode,
+) -> Result<(), Failure> {
     let invocation = &flags.invocation;
     let (named, command) = invocation.words.split_at(1);
     let machine = up::machine(client, &status::read(client).await?);
@@ -82,9 +87,9 @@ pub(super) async fn run(client: &Client, project: &Project, flags: &RunFlags, sh
     let mut cluster = read(client, &project.name).await?;
     let pod = one_off(&planned.translation, &cluster, &how)?;
     if !planned.services.is_empty() {
-        up::wait(client, &mut cluster, &planned.services, false, None, shown).await?;
+        up::wait(client, &mut cluster, &planned.services, false, None, progress).await?;
     }
-    Box::pin(super::homecoming::for_run(client, &mut cluster, &pod, shown)).await?;
+    Box::pin(super::homecoming::for_run(client, &mut cluster, &pod, progress)).await?;
     let objects = Vec::from_iter([pod.clone()].into_iter().chain(opening(&pod)));
     for object in &objects {
         client.apply(&path_of(object), object, false).await?.iter().for_each(super::warn);

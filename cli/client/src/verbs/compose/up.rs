@@ -33,7 +33,7 @@ pub(super) const INTERRUPTED: u8 = 130;
 
 /// How progress is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shown {
+pub(super) enum ProgressMode {
     /// Drawn in place, on stdout.
     Table,
     /// A line for each change, on stderr.
@@ -45,7 +45,12 @@ pub(super) enum Shown {
 ///
 /// # Errors
 /// When the project is refused, or a service does not come up.
-pub(super) async fn up(client: &Client, options: &Options, flags: &UpFlags, shown: Shown) -> Result<(), Failure> {
+pub(super) async fn up(
+    client: &Client,
+    options: &Options,
+    flags: &UpFlags,
+    shown: ProgressMode,
+) -> Result<(), Failure> {
     let project = &super::load_to_deploy(client, options, &flags.creating.services).await?;
     let status = status::read(client).await?;
     let judge = flags.exit_code_from.as_deref();
@@ -319,7 +324,7 @@ pub(super) async fn wait(
     named: &[String],
     healthy: bool,
     limit: Option<Duration>,
-    shown: Shown,
+    progress: ProgressMode,
 ) -> Result<(), Failure> {
     let (begun, mut changed, mut screen) = (Instant::now(), Instant::now(), Screen::stdout());
     let mut known: BTreeMap<String, (String, Stage, Instant)> = BTreeMap::new();
@@ -327,7 +332,7 @@ pub(super) async fn wait(
     loop {
         refresh(client, cluster).await?;
         let services = progress::services(cluster, named)?;
-        if shown == Shown::Table {
+        if progress == ProgressMode::Table {
             screen.draw(&lines(&services))?;
         }
         let mut open = Vec::new();
@@ -340,7 +345,7 @@ pub(super) async fn wait(
             if *words != service.status {
                 words.clone_from(&service.status);
                 changed = Instant::now();
-                if shown == Shown::Lines {
+                if progress == ProgressMode::Lines {
                     note(format!("{}: {}", service.service, service.status));
                 }
             }

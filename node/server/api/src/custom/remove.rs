@@ -13,7 +13,7 @@ use super::Request;
 use super::write::{Attempt, Current, RACES_LIMIT};
 use crate::backend::ApiRef;
 use crate::dial::text;
-use crate::read::{self, Shown};
+use crate::read::{self, ServedResource};
 use crate::response::{ApiResponse, add_warnings, json_answer, status_answer};
 use crate::state::now_ms;
 use crate::write;
@@ -45,9 +45,9 @@ impl Request<'_> {
     }
 
     /// Answers a delete of all objects that a selector selects, with their list. After an error, those before it are gone.
-    pub(super) async fn delete_selected(&self, shown: &Shown) -> Result<ApiResponse, Status> {
+    pub(super) async fn delete_selected(&self, served: &ServedResource) -> Result<ApiResponse, Status> {
         let (options, mut items) = (self.delete_options()?, Vec::new());
-        for object in read::selected(self.api, self.asked, shown.clone(), self.scope()).await? {
+        for object in read::selected(self.api, self.asked, served.clone(), self.scope()).await? {
             let deleted = self.delete(&self.object(text(&object.value["metadata"]["name"])), &options).await?;
             items.extend(deleted.map(|deleted| deleted.object));
         }

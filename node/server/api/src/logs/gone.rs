@@ -17,7 +17,7 @@ use skein_kube::status::Status;
 use skein_values::json::elements;
 
 use crate::access;
-use crate::read::{self, Shown};
+use crate::read::{self, ServedResource};
 use crate::response::{ApiResponse, json_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::state::{ApiState, Call};
@@ -97,7 +97,7 @@ pub(crate) async fn list(
             &json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": [pod]}),
         ));
     }
-    read::list(api, asked, Shown::BuiltIn(&PODS), namespace).await
+    read::list(api, asked, ServedResource::BuiltIn(&PODS), namespace).await
 }
 
 pub(crate) async fn log(api: &Arc<ApiState>, asked: &ApiRequest<'_>, target: &Target) -> Result<ApiResponse, Status> {

@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::{Form, Shown, Texts, set_row_versions, write_listed};
+use super::{Form, ServedResource, Texts, set_row_versions, write_listed};
 use crate::backend::Rendered;
 
 /// About how many bytes of deferred objects are rendered at once.
@@ -26,7 +26,7 @@ pub(crate) fn piece_length(sizes: impl Iterator<Item = usize>) -> usize {
 /// The body for these objects and their versions. One of a single piece has a length.
 pub(super) fn body(
     texts: Arc<Texts>,
-    resource: Shown,
+    resource: ServedResource,
     form: Form,
     objects: Vec<(Arc<Rendered>, u64)>,
     metadata: &Value,
@@ -41,7 +41,7 @@ pub(super) fn body(
 }
 
 /// All up to the first item or row.
-fn start(resource: &Shown, form: Form, metadata: &Value) -> Vec<u8> {
+fn start(resource: &ServedResource, form: Form, metadata: &Value) -> Vec<u8> {
     let [api_version, _, kind] = match form {
         Form::Object => resource.names(),
         Form::Metadata => ["meta.k8s.io/v1", "", "PartialObjectMetadataList"].map(str::to_owned),
@@ -61,7 +61,7 @@ fn start(resource: &Shown, form: Form, metadata: &Value) -> Vec<u8> {
 struct Pieces {
     start: Vec<u8>,
     texts: Arc<Texts>,
-    resource: Shown,
+    resource: ServedResource,
     form: Form,
     objects: Vec<(Arc<Rendered>, u64)>,
     /// How many of them were written.

@@ -11,7 +11,7 @@ use skein_compose::progress::Stage;
 use skein_compose::{Cluster, join};
 
 use super::super::holder::{Holder, interruptible};
-use super::super::up::{self, Shown};
+use super::super::up::{self, ProgressMode};
 use super::{EMPTY_ARCHIVE, Engine, of_service, running, split, unwritten};
 use crate::args::compose::CpFlags;
 use crate::client::Client;
@@ -59,7 +59,7 @@ impl<'a> Copy<'a> {
         Ok((!can_itself).then_some(Copy { flags, mount, path, is_upload, touched }))
     }
 
-    pub(super) async fn run(&self, client: &Client, cluster: &Cluster, shown: Shown) -> Result<(), Failure> {
+    pub(super) async fn run(&self, client: &Client, cluster: &Cluster, progress: ProgressMode) -> Result<(), Failure> {
         if self.is_upload && self.flags.source != "-" {
             let source = &self.flags.source;
             fs::symlink_metadata(source).map_err(|error| Failure::new(format!("cannot read {source}: {error}")))?;
@@ -71,7 +71,7 @@ impl<'a> Copy<'a> {
         if holder.paused.is_empty() {
             Ok(())
         } else {
-            up::wait(client, &mut cluster, &holder.paused, false, None, shown).await
+            up::wait(client, &mut cluster, &holder.paused, false, None, progress).await
         }
     }
 

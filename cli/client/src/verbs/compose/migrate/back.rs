@@ -21,7 +21,7 @@ use skein_values::volumes::room_for;
 
 use super::super::images::docker;
 use super::super::life::Typed;
-use super::super::up::{self, STANDSTILL_LIMIT, Shown};
+use super::super::up::{self, ProgressMode, STANDSTILL_LIMIT};
 use super::super::{Disk, load, note, read, steps, warn};
 use super::{Running, handover, machine, own_files};
 use crate::args::compose::Ending;
@@ -40,7 +40,7 @@ pub(super) async fn run(
     options: &Options,
     flags: &MigrateFlags,
     request: Request,
-    shown: Shown,
+    progress: ProgressMode,
 ) -> Result<(), Failure> {
     let project = load(options, &[])?;
     let cluster = read(client, &project.name).await?;
@@ -74,7 +74,7 @@ pub(super) async fn run(
     confirm(&format!("Stop {}, write its data out, and take it down?", project.name), flags.yes)?;
     let services = skein_compose::progress::services(&cluster, &[])?;
     let names = services.into_iter().flat_map(|one| one.containers).map(|one| one.docker_name).collect();
-    let mut typed = Typed { client, options, name: project.name.clone(), cluster, shown };
+    let mut typed = Typed { client, options, name: project.name.clone(), cluster, progress };
     typed.stop_all().await?;
     let mut targets = Vec::new();
     if let Err(failure) = Box::pin(write_all(client, &project, (&exports, &own), &mut targets)).await {

@@ -11,14 +11,14 @@ use skein_model::rendered::Managers;
 
 use super::*;
 use crate::fixture::{Objects, renderings};
-use crate::read::{Form, Shown, list};
+use crate::read::{Form, ServedResource, list};
 
 /// How many objects may be rendered when a list is repeated, besides those that have changed.
 const REPEATED_LIST_RENDERINGS_BUDGET: usize = 0;
 
 fn listed(texts: &Arc<Texts>, resource: &'static Resource, form: Form, objects: &[Arc<Rendered>]) -> Vec<u8> {
     let objects = objects.iter().map(|object| (object.detached(), object.stamp)).collect();
-    let body = list::body(texts.clone(), Shown::BuiltIn(resource), form, objects, &json!({}));
+    let body = list::body(texts.clone(), ServedResource::BuiltIn(resource), form, objects, &json!({}));
     block_on(axum::body::to_bytes(body, usize::MAX)).unwrap().to_vec()
 }
 

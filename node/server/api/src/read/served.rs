@@ -18,7 +18,7 @@ use crate::state::{ApiState, now_ms};
 
 /// A resource in the version that a client asks for.
 #[derive(Debug, Clone)]
-pub(crate) enum Shown {
+pub(crate) enum ServedResource {
     BuiltIn(&'static Resource),
     Custom(View),
 }
@@ -34,26 +34,26 @@ enum Fields {
     Custom(View, skein_custom::FieldSelector),
 }
 
-impl Shown {
+impl ServedResource {
     pub(super) fn kind(&self) -> Kind {
         match self {
-            Shown::BuiltIn(resource) => resource.kind(),
-            Shown::Custom(view) => view.kind(),
+            ServedResource::BuiltIn(resource) => resource.kind(),
+            ServedResource::Custom(view) => view.kind(),
         }
     }
 
     pub(super) fn is_namespaced(&self) -> bool {
         match self {
-            Shown::BuiltIn(resource) => resource.namespaced,
-            Shown::Custom(view) => view.served.definition().namespaced,
+            ServedResource::BuiltIn(resource) => resource.namespaced,
+            ServedResource::Custom(view) => view.served.definition().namespaced,
         }
     }
 
     /// The `apiVersion`, the kind, and the kind of a list.
     pub(super) fn names(&self) -> [String; 3] {
         match self {
-            Shown::BuiltIn(it) => [it.api_version(), it.kind_name.to_owned(), format!("{}List", it.kind_name)],
-            Shown::Custom(view) => {
+            ServedResource::BuiltIn(it) => [it.api_version(), it.kind_name.to_owned(), format!("{}List", it.kind_name)],
+            ServedResource::Custom(view) => {
                 let names = &view.served.definition().names;
                 [view.served.api_version(), names.kind.clone(), names.list_kind.clone()]
             }
@@ -63,8 +63,8 @@ impl Shown {
     /// A built-in object in this version, if that is not the stored one.
     pub(super) fn converted(&self, object: &Value) -> Option<Value> {
         match self {
-            Shown::BuiltIn(resource) => skein_kube::convert::from_stored(resource, object),
-            Shown::Custom(_) => None,
+            ServedResource::BuiltIn(resource) => skein_kube::convert::from_stored(resource, object),
+            ServedResource::Custom(_) => None,
         }
     }
 
@@ -74,7 +74,7 @@ impl Shown {
         api: &ApiState,
         objects: &[Arc<Rendered>],
     ) -> Result<Vec<Arc<Rendered>>, Status> {
-        let Shown::Custom(view) = self else { return Ok(objects.to_vec()) };
+        let ServedResource::Custom(view) = self else { return Ok(objects.to_vec()) };
         objects.iter().try_for_each(|object| view.check_present(&object.value))?;
         let mut values: Vec<Value> = objects.iter().map(|object| (*object.value).clone()).collect();
         view.show_all(api, &mut values).await?;
@@ -91,18 +91,18 @@ impl Shown {
         version: TableVersion,
     ) -> Value {
         match self {
-            Shown::BuiltIn(resource) => table::render(resource, objects, include, columns, version, now_ms()),
-            Shown::Custom(view) => view.served.table(objects, include, columns, version, now_ms()),
+            ServedResource::BuiltIn(resource) => table::render(resource, objects, include, columns, version, now_ms()),
+            ServedResource::Custom(view) => view.served.table(objects, include, columns, version, now_ms()),
         }
     }
 }
 
 impl Selector {
-    pub(super) fn of(asked: &ApiRequest<'_>, shown: &Shown) -> Result<Self, Status> {
+    pub(super) fn of(asked: &ApiRequest<'_>, served: &ServedResource) -> Result<Self, Status> {
         let labels = LabelSelector::parse(asked.query.get("labelSelector").unwrap_or_default());
-        let fields = match shown {
-            Shown::BuiltIn(_) => asked.fields.clone().map(Fields::BuiltIn),
-            Shown::Custom(view) => {
+        let fields = match served {
+            ServedResource::BuiltIn(_) => asked.fields.clone().map(Fields::BuiltIn),
+            ServedResource::Custom(view) => {
                 let parsed =
                     skein_custom::FieldSelector::parse(&view.served, asked.query.get("fieldSelector").unwrap_or(""));
                 parsed.map(|fields| Fields::Custom(view.clone(), fields))
@@ -131,7 +131,7 @@ impl Selector {
         }
     }
 
-    /// Whether it reads fields that only a [prepared](Shown::prepared) object has.
+    /// Whether it reads fields that only a [prepared](ServedResource::prepared) object has.
     pub(super) fn needs_prepared(&self) -> bool {
         matches!(&self.fields, Fields::Custom(_, fields) if !fields.is_empty())
     }
