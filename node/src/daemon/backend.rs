@@ -200,7 +200,7 @@ impl Backend for Daemon {
         name: ApiRef,
         before: Option<Arc<Value>>,
         mut service: Value,
-    ) -> BoxFuture<'_, Result<Result<Value, Vec<address::Refusal>>, Stopped>> {
+    ) -> BoxFuture<'_, Result<Result<Value, Vec<address::AllocationError>>, Stopped>> {
         self.core
             .query(move |node, _| {
                 let name = (&*name.namespace, &*name.name);

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_api::backend::{
-    ApiRef, Authored, Backend, Custom, Known, LogError, LogRequest, LogSource, LogStream, NodeUsage, PeerStream,
-    ProjectedChange, Refusal, Rendered, Stopped, UsageSource,
+    AllocationError, ApiRef, Authored, Backend, Custom, Known, LogError, LogRequest, LogSource, LogStream, NodeUsage,
+    PeerStream, ProjectedChange, Rendered, Stopped, UsageSource,
 };
 use skein_api::metrics::Metrics;
 use skein_api::remote_logs::LogServer;
@@ -488,7 +488,7 @@ impl Backend for Fake {
         name: ApiRef,
         before: Option<Arc<Value>>,
         service: Value,
-    ) -> BoxFuture<'_, Result<Result<Value, Vec<Refusal>>, Stopped>> {
+    ) -> BoxFuture<'_, Result<Result<Value, Vec<AllocationError>>, Stopped>> {
         Box::pin(std::future::ready(Ok(self.given(&name, before.as_deref(), service))))
     }
 

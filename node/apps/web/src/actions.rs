@@ -13,7 +13,7 @@ use skein_compose::plan::{self, Along, Here, Known, NewImage, Step};
 use skein_compose::progress::{self, Stage};
 use skein_compose::{Cluster, Entry, Files, Problem, Record, familiar, kept};
 
-use crate::compose::{Refusal, shown, uninspected};
+use crate::compose::{ComposeErrors, shown, uninspected};
 use crate::project::Running;
 
 /// On a workload that the page has restarted. Stopping and starting cancel out, and would leave nothing in the history.
@@ -98,12 +98,12 @@ impl Request {
     ///
     /// # Errors
     /// As the verb of the command line.
-    pub fn plan(&self, cluster: &Cluster, now: &str) -> Result<Plan, Refusal> {
+    pub fn plan(&self, cluster: &Cluster, now: &str) -> Result<Plan, ComposeErrors> {
         let record = cluster.record_secret().and_then(Record::of).ok_or_else(|| {
-            Refusal::of(format!("{} has no record of a Compose project; deploy it again", self.namespace))
+            ComposeErrors::of(format!("{} has no record of a Compose project; deploy it again", self.namespace))
         })?;
         if record.migrating.is_some() {
-            return Err(Refusal::of(
+            return Err(ComposeErrors::of(
                 "a migration of this project runs or was interrupted; to finish it: sudo skein compose migrate",
             ));
         }
@@ -134,7 +134,13 @@ impl Request {
         Ok(steps)
     }
 
-    fn start(&self, cluster: &Cluster, record: &Record, now: &str, answer: &mut Plan) -> Result<Vec<Step>, Refusal> {
+    fn start(
+        &self,
+        cluster: &Cluster,
+        record: &Record,
+        now: &str,
+        answer: &mut Plan,
+    ) -> Result<Vec<Step>, ComposeErrors> {
         let restarts = self.verb == Verb::Restart;
         let along = if restarts { Along::Followers } else { Along::Dependencies };
         let mut services = plan::select(cluster, Known::Profiles(&[]), &self.services, along)?;
@@ -161,7 +167,7 @@ impl Request {
         Ok(steps)
     }
 
-    fn update(&self, cluster: &Cluster, record: &Record, answer: &mut Plan) -> Result<Vec<Step>, Refusal> {
+    fn update(&self, cluster: &Cluster, record: &Record, answer: &mut Plan) -> Result<Vec<Step>, ComposeErrors> {
         let images = self.images.iter().map(|(name, pull)| (familiar(name), new_image(pull.clone())));
         let planned = plan::update(cluster, record, &images.collect())?;
         answer.updated = planned.updated;

@@ -61,26 +61,26 @@ pub(crate) fn uninspected(service: &str) -> String {
     format!("if the image of {service} has a VOLUME that the file does not name, its files go whenever {service} stops")
 }
 
-/// All that stands in the way, one to a line.
+/// The errors that block a Compose project, one per line.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
-pub struct Refusal(Vec<String>);
+pub struct ComposeErrors(Vec<String>);
 
-impl Refusal {
+impl ComposeErrors {
     pub(crate) fn of(what: impl Into<String>) -> Self {
-        Refusal(vec![what.into()])
+        ComposeErrors(vec![what.into()])
     }
 }
 
-impl From<Problem> for Refusal {
+impl From<Problem> for ComposeErrors {
     fn from(problem: Problem) -> Self {
-        Refusal::of(problem.to_string())
+        ComposeErrors::of(problem.to_string())
     }
 }
 
-impl From<Vec<Problem>> for Refusal {
+impl From<Vec<Problem>> for ComposeErrors {
     fn from(problems: Vec<Problem>) -> Self {
-        Refusal(problems.iter().map(ToString::to_string).collect())
+        ComposeErrors(problems.iter().map(ToString::to_string).collect())
     }
 }
 
@@ -125,11 +125,11 @@ impl Pasted {
     ///
     /// # Errors
     /// When it is invalid, or neither the flag nor the file has one.
-    pub fn name(&self) -> Result<String, Refusal> {
+    pub fn name(&self) -> Result<String, ComposeErrors> {
         let folder = Folder { path: "/".into(), pasted: self };
         skein_compose::name(&folder.options(&self.project), &folder).map_err(|problems| {
             let unnamed =
-                || Refusal(vec!["the project needs a name; fill in Project, or add name: to the file".into()]);
+                || ComposeErrors(vec!["the project needs a name; fill in Project, or add name: to the file".into()]);
             if self.project.is_empty() { unnamed() } else { problems.into() }
         })
     }
@@ -138,14 +138,14 @@ impl Pasted {
     ///
     /// # Errors
     /// As `up`, and when an image would have to be built.
-    pub fn plan(&self, cluster: &Cluster, user: String, now_s: u64, random: String) -> Result<Value, Refusal> {
+    pub fn plan(&self, cluster: &Cluster, user: String, now_s: u64, random: String) -> Result<Value, ComposeErrors> {
         let name = self.name()?;
         let folder = Folder { path: Path::new(FOLDERS).join(&name), pasted: self };
         let project = skein_compose::load(&folder.options(&name), &folder)?;
         let images = project.images(&project.select(&[], true));
         if let Some(image) = images.iter().find(|image| image.build.is_some() && !image.can_pull) {
             let service = &image.service;
-            return Err(Refusal(vec![format!(
+            return Err(ComposeErrors(vec![format!(
                 "services.{service}.build: the page cannot build; use skein compose up"
             )]));
         }
@@ -241,7 +241,7 @@ fn has_same_data(stored: &Value, wanted: &Value) -> bool {
     SOURCE_KEYS.into_iter().chain(["record"]).all(|key| text(&stored["data"][key]) == text(&wanted["data"][key]))
 }
 
-pub(crate) fn shown(step: Step, cluster: &Cluster) -> Result<Value, Refusal> {
+pub(crate) fn shown(step: Step, cluster: &Cluster) -> Result<Value, ComposeErrors> {
     // An item of a list has no `apiVersion`, so the page is told the path.
     Ok(match step {
         Step::Apply(object) => json!({"action": "apply", "path": skein_compose::path_of(&object), "object": object}),
@@ -254,8 +254,10 @@ pub(crate) fn shown(step: Step, cluster: &Cluster) -> Result<Value, Refusal> {
             let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", cluster.namespace);
             json!({"action": "wait", "path": path, "away": cluster.away()})
         }
-        Step::Convert(..) => return Err(Refusal(vec!["only skein compose up can convert a volume".to_owned()])),
-        Step::Import(_, volume) => return Err(Refusal(vec![format!("only skein compose up can import {volume}")])),
+        Step::Convert(..) => return Err(ComposeErrors(vec!["only skein compose up can convert a volume".to_owned()])),
+        Step::Import(_, volume) => {
+            return Err(ComposeErrors(vec![format!("only skein compose up can import {volume}")]));
+        }
     })
 }
 

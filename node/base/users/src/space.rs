@@ -30,7 +30,7 @@ const REQUEST_MIB: i128 = 16;
 
 /// Why a user is not added.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AddUserError {
     /// It cannot be a namespace's name.
     #[error("{0:?} cannot be a name: use up to {MAX_NAME} small letters, digits and -, with no - at either end")]
     Malformed(String),
@@ -113,13 +113,13 @@ impl Limits {
     ///
     /// # Errors
     /// When not.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), AddUserError> {
         let (least_millis, least_mib) = (CONTAINERS * REQUEST_MILLIS, CONTAINERS * REQUEST_MIB);
         if let Some(given) = self.cpu.filter(|cpu| cpu.millis() < least_millis) {
-            return Err(Refusal::TooLittle { flag: "--cpu", given, least: format!("{least_millis}m") });
+            return Err(AddUserError::TooLittle { flag: "--cpu", given, least: format!("{least_millis}m") });
         }
         match self.memory.filter(|memory| memory.units() >> 20 < least_mib) {
-            Some(given) => Err(Refusal::TooLittle { flag: "--memory", given, least: format!("{least_mib}Mi") }),
+            Some(given) => Err(AddUserError::TooLittle { flag: "--memory", given, least: format!("{least_mib}Mi") }),
             None => Ok(()),
         }
     }
@@ -175,16 +175,16 @@ impl Space {
     ///
     /// # Errors
     /// When a name cannot be.
-    pub fn new(user: &str, project: Option<&str>) -> Result<Self, Refusal> {
+    pub fn new(user: &str, project: Option<&str>) -> Result<Self, AddUserError> {
         // As Compose does with a folder's name.
         let plain = |project: &str| project.to_lowercase().replace('_', "-");
         let namespace = project.map_or_else(|| user.to_owned(), |project| format!("{user}-{}", plain(project)));
         for name in [user, &namespace] {
             let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
             if !is_plain || !(1..=MAX_NAME).contains(&name.len()) || name.starts_with('-') || name.ends_with('-') {
-                return Err(Refusal::Malformed(name.to_owned()));
+                return Err(AddUserError::Malformed(name.to_owned()));
             } else if [ADMIN, "root", "default"].contains(&name) || name.starts_with("kube-") {
-                return Err(Refusal::Reserved(name.to_owned()));
+                return Err(AddUserError::Reserved(name.to_owned()));
             }
         }
         Ok(Space { user: user.to_owned(), namespace })
@@ -194,18 +194,20 @@ impl Space {
     ///
     /// # Errors
     /// When the user is not to get it.
-    pub fn check(&self, stored: Option<&Value>, users: &List, adopt: bool) -> Result<(), Refusal> {
+    pub fn check(&self, stored: Option<&Value>, users: &List, adopt: bool) -> Result<(), AddUserError> {
         let namespace = self.namespace.clone();
         let is_name_in_use = users.user(&self.user).is_some_and(|user| user.namespaces.is_empty());
         match stored.map(Owner::of) {
             _ if stored.is_some_and(|stored| stored["metadata"]["deletionTimestamp"].is_string()) => {
-                Err(Refusal::Terminating(namespace))
+                Err(AddUserError::Terminating(namespace))
             }
-            Some(Owner::User(user)) if user != self.user => Err(Refusal::OfUser { namespace, user: user.to_owned() }),
+            Some(Owner::User(user)) if user != self.user => {
+                Err(AddUserError::OfUser { namespace, user: user.to_owned() })
+            }
             _ if adopt => Ok(()),
-            Some(Owner::Nobody) => Err(Refusal::Exists(namespace)),
-            Some(Owner::Removed) => Err(Refusal::Left(namespace)),
-            None if is_name_in_use && self.namespace == self.user => Err(Refusal::NameInUse(self.user.clone())),
+            Some(Owner::Nobody) => Err(AddUserError::Exists(namespace)),
+            Some(Owner::Removed) => Err(AddUserError::Left(namespace)),
+            None if is_name_in_use && self.namespace == self.user => Err(AddUserError::NameInUse(self.user.clone())),
             None | Some(Owner::User(_)) => Ok(()),
         }
     }

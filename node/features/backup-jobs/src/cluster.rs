@@ -14,7 +14,7 @@ use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_backup::objects::{Object, name_owners};
 use skein_backup::transfer::{self, Archive, Pause, Snapshot, Source};
-use skein_backup::{Candidate, Cluster, Error, Form, Import, Refusal, Result, State, Stream, Volume};
+use skein_backup::{Candidate, Cluster, Error, Form, Import, Result, State, StatusError, Stream, Volume};
 use skein_core::node::Node;
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
@@ -391,7 +391,7 @@ impl Cluster for Backups {
         path: String,
         body: Value,
         workload: &'a Object,
-    ) -> BoxFuture<'a, std::result::Result<Value, Refusal>> {
+    ) -> BoxFuture<'a, std::result::Result<Value, StatusError>> {
         async move { self.request_for_workload(verb, &path, &body, workload).await }.boxed()
     }
 
@@ -470,7 +470,7 @@ impl Cluster for Backups {
         .boxed()
     }
 
-    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, Refusal>> {
+    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, StatusError>> {
         async move { self.request(verb, &path, &body, Vec::new()).await }.boxed()
     }
 

@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD as BASE64;
 use serde_json::{Value, json};
 use skein_api::backend::ApiRef;
 use skein_api::state::now_ms;
-use skein_backup::{Cluster as _, Error, Refusal, Report, Repository, Restore, Result, Schedule};
+use skein_backup::{Cluster as _, Error, Report, Repository, Restore, Result, Schedule, StatusError};
 use skein_kube::resource::SECRETS;
 use skein_kube::time::rfc3339;
 use skein_values::time::human_duration;
@@ -63,7 +63,7 @@ impl Backups {
         let sealed = BASE64.encode(schedule.seal(self.sealing_key().as_bytes())?);
         let secret = json!({"metadata": {"name": NAME}, "data": {FIELD: sealed}});
         let stored = match self.call(Verb::Create, collection("secrets"), secret.clone()).await {
-            Err(Refusal { code: 409, .. }) => self.call(Verb::Replace, secret_path(), secret).await,
+            Err(StatusError { code: 409, .. }) => self.call(Verb::Replace, secret_path(), secret).await,
             stored => stored,
         };
         stored.map_err(Error::other)?;
@@ -101,7 +101,7 @@ impl Backups {
     /// Returns whether there was a schedule.
     pub(crate) async fn end_schedule(&self) -> Result<bool> {
         let had_one = match self.call(Verb::Delete, secret_path(), Value::Null).await {
-            Err(Refusal { code: 404, .. }) => false,
+            Err(StatusError { code: 404, .. }) => false,
             deleted => deleted.map(|_| true).map_err(Error::other)?,
         };
         if self.handle.query(|node, _| super::health(node).is_some()).await.map_err(Error::other)? {

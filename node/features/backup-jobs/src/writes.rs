@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use skein_api::state::now_ms;
 use skein_api::writer::{Address, Warnings, Writer};
 use skein_backup::objects::Object;
-use skein_backup::{Error, Refusal, Result};
+use skein_backup::{Error, Result, StatusError};
 use skein_crdt_state::{Edit, NameKey, ObjectKey, Scalar};
 use skein_images::{Author, Earlier};
 use skein_kube::admission::storable;
@@ -45,9 +45,9 @@ impl Backups {
         path: &str,
         body: &Value,
         notes: Vec<Edit>,
-    ) -> std::result::Result<Value, Refusal> {
+    ) -> std::result::Result<Value, StatusError> {
         let response = self.writer().with_notes(notes).send(verb, &Address::from_path(path), body).await;
-        response.map_err(|status| Refusal {
+        response.map_err(|status| StatusError {
             code: status.code,
             fields: status.fields().map(str::to_owned).collect(),
             message: status.message,
@@ -61,8 +61,8 @@ impl Backups {
         path: &str,
         body: &Value,
         workload: &Object,
-    ) -> std::result::Result<Value, Refusal> {
-        let refusal = |error: Error| Refusal { code: 500, message: error.to_string(), fields: Vec::new() };
+    ) -> std::result::Result<Value, StatusError> {
+        let refusal = |error: Error| StatusError { code: 500, message: error.to_string(), fields: Vec::new() };
         let ran = workload.ran.clone().map(record).transpose().map_err(refusal)?;
         // One that exists knows better where its data is.
         let names = if verb == Verb::Create { workload.data_nodes.clone() } else { Vec::new() };

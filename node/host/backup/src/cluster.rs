@@ -83,10 +83,10 @@ pub struct Candidate {
     pub suits_pods: bool,
 }
 
-/// An error answer of the Kubernetes API.
+/// An error response from the Kubernetes API.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Refusal {
+pub struct StatusError {
     /// The HTTP status.
     pub code: u16,
     /// The API's message.
@@ -116,7 +116,7 @@ pub trait Cluster: Send + Sync {
     fn state(&self) -> BoxFuture<'_, Result<State>>;
 
     /// Makes a request of the Kubernetes API as the administrator.
-    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, Refusal>>;
+    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, StatusError>>;
 
     /// The same for a write of a workload, whose next pods are then to run the images of [`Object::ran`], on its [`Object::data_nodes`].
     fn write_workload<'a>(
@@ -125,7 +125,7 @@ pub trait Cluster: Send + Sync {
         path: String,
         body: Value,
         workload: &'a Object,
-    ) -> BoxFuture<'a, std::result::Result<Value, Refusal>>;
+    ) -> BoxFuture<'a, std::result::Result<Value, StatusError>>;
 
     /// The images of [`Object::ran`] that this cluster cannot get: the alias of each, and its name.
     fn lacking_images(&self, ran: Value) -> BoxFuture<'_, Result<BTreeMap<String, String>>>;

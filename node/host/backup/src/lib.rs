@@ -35,7 +35,7 @@ mod tests;
 pub mod transfer;
 
 pub use check::{Checked, check};
-pub use cluster::{Candidate, Cluster, Form, Import, Refusal, Report, State, Stream, Volume};
+pub use cluster::{Candidate, Cluster, Form, Import, Report, State, StatusError, Stream, Volume};
 pub use create::{Options, create};
 pub use error::{Error, Result};
 pub use health::Health;

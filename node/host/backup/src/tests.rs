@@ -139,7 +139,7 @@ impl Cluster for Fake {
         ready(Ok(State { shares_images: true, ..self.state.clone() })).boxed()
     }
 
-    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, Refusal>> {
+    fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, StatusError>> {
         self.bodies.lock().unwrap().push(body);
         self.log.add(format!("{verb:?} {}", path.trim_start_matches("/api/v1/namespaces/shop/")));
         ready(Ok(json!({"status": {"phase": "Bound"}}))).boxed()
@@ -165,7 +165,7 @@ impl Cluster for Fake {
         path: String,
         body: Value,
         workload: &'a Object,
-    ) -> BoxFuture<'a, std::result::Result<Value, Refusal>> {
+    ) -> BoxFuture<'a, std::result::Result<Value, StatusError>> {
         self.call(verb, if workload.ran.is_some() { format!("{path} with its images") } else { path }, body)
     }
 

@@ -31,7 +31,7 @@ mod topology;
 
 use domains::Domains;
 use existing::Existing;
-pub use filter::Refusal;
+pub use filter::FilterReason;
 use order::Order;
 use preemption::Preemption;
 pub use preemption::Victim;
@@ -249,8 +249,9 @@ impl<'a> Room<'a> {
 
     /// Places a pod on the node that has its volumes, or nowhere.
     fn place_on(&mut self, node: NodeId, ask: &Ask<'_>) -> Option<NodeId> {
-        let fits =
-            |i: &usize| matches!(filter::refusal(&self.nodes[*i], ask.needs), None | Some(filter::Refusal::Unfit(_)));
+        let fits = |i: &usize| {
+            matches!(filter::refusal(&self.nodes[*i], ask.needs), None | Some(filter::FilterReason::Unfit(_)))
+        };
         let i = index_of(&self.nodes, &node).filter(fits)?;
         if Topology::of(self, ask.needs, ask.index).refusal(i).is_some() {
             return None;
@@ -290,7 +291,7 @@ impl<'a> Room<'a> {
 
     /// The same for a pod that needs the data of one of these nodes, if there are any.
     fn explain_with_data(&self, needs: &PodNeeds, index: u32, data_nodes: &BTreeSet<NodeId>) -> String {
-        self.explain_with(needs, index, data_nodes, |_| Refusal::NoData)
+        self.explain_with(needs, index, data_nodes, |_| FilterReason::NoData)
     }
 
     /// The same for a pod whose volumes can be used on each of these nodes.
@@ -298,7 +299,7 @@ impl<'a> Room<'a> {
         let hosts = &self.view.policies.copy_hosts;
         let could_be_why = |node: &NodeView| nodes.is_subset(hosts) && !hosts.contains(&node.id) && !node.lost;
         self.explain_with(needs, index, nodes, |node| {
-            if could_be_why(node) { Refusal::KeepsNoCopies } else { Refusal::NoData }
+            if could_be_why(node) { FilterReason::KeepsNoCopies } else { FilterReason::NoData }
         })
     }
 
@@ -308,7 +309,7 @@ impl<'a> Room<'a> {
         needs: &PodNeeds,
         index: u32,
         data_nodes: &BTreeSet<NodeId>,
-        elsewhere: impl Fn(&NodeView) -> Refusal<'static>,
+        elsewhere: impl Fn(&NodeView) -> FilterReason<'static>,
     ) -> String {
         let lacks_data = |room: &NodeRoom<'_>| !data_nodes.is_empty() && !data_nodes.contains(&room.node.id);
         let topology = Topology::of(self, needs, index);
@@ -320,11 +321,11 @@ impl<'a> Room<'a> {
 
     /// Whether some node refuses a pod because its host ports are taken.
     pub(crate) fn lacks_ports(&self, needs: &PodNeeds) -> bool {
-        self.nodes.iter().any(|room| matches!(filter::refusal(room, needs), Some(Refusal::HostPort(_))))
+        self.nodes.iter().any(|room| matches!(filter::refusal(room, needs), Some(FilterReason::HostPort(_))))
     }
 
     /// The first reason a node is infeasible, including inter-pod rules.
-    fn refusal<'b>(&'b self, i: usize, needs: &'b PodNeeds, topology: &'b Topology) -> Option<Refusal<'b>> {
+    fn refusal<'b>(&'b self, i: usize, needs: &'b PodNeeds, topology: &'b Topology) -> Option<FilterReason<'b>> {
         filter::refusal(&self.nodes[i], needs).or_else(|| topology.refusal(i))
     }
 
@@ -351,8 +352,8 @@ impl<'a> Room<'a> {
     ) -> impl Iterator<Item = (&'b NodeView, Option<String>)> {
         let topology = Topology::of(self, needs, index);
         self.nodes.iter().enumerate().map(move |(i, room)| {
-            let refusal = self.refusal(i, needs, &topology);
-            (room.node, refusal.map(|refusal| message::detail(room, &refusal, needs)))
+            let reason = self.refusal(i, needs, &topology);
+            (room.node, reason.map(|reason| message::detail(room, &reason, needs)))
         })
     }
 

@@ -35,7 +35,7 @@ const PORT_MOVED: &str = "PortAlreadyAllocated";
 
 /// A rejected allocation as a Kubernetes field error: field, value and detail.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Refusal {
+pub struct AllocationError {
     /// The field's path.
     pub field: String,
     /// What is there.
@@ -44,9 +44,9 @@ pub struct Refusal {
     pub why: String,
 }
 
-impl Refusal {
+impl AllocationError {
     fn new(field: impl Into<String>, value: impl Into<Value>, why: impl Into<String>) -> Self {
-        Refusal { field: field.into(), value: value.into(), why: why.into() }
+        AllocationError { field: field.into(), value: value.into(), why: why.into() }
     }
 }
 
@@ -116,7 +116,7 @@ impl ServiceAllocator {
         name: (&str, &str),
         before: Option<&Value>,
         service: &mut Value,
-    ) -> Vec<Refusal> {
+    ) -> Vec<AllocationError> {
         let mut refusals = Vec::new();
         let kind = ServiceSpec::of(service).kind;
         let none = json!({});
@@ -147,7 +147,7 @@ impl ServiceAllocator {
         name: (&str, &str),
         old: &Value,
         spec: &Value,
-    ) -> Result<String, Refusal> {
+    ) -> Result<String, AllocationError> {
         let text = |spec: &Value| {
             let first = spec["clusterIPs"][0].as_str();
             let own = spec["clusterIP"].as_str().filter(|own| !own.is_empty());
@@ -158,7 +158,7 @@ impl ServiceAllocator {
             return Ok(had);
         }
         if !had.is_empty() {
-            return Err(Refusal::new("spec.clusterIPs[0]", requested, "may not change once set"));
+            return Err(AllocationError::new("spec.clusterIPs[0]", requested, "may not change once set"));
         }
         if requested == "None" {
             return Ok(requested);
@@ -166,11 +166,11 @@ impl ServiceAllocator {
         let services = range.services();
         let refuse = |why: String| {
             let why = format!("failed to allocate IP {requested}: {why}");
-            Err(Refusal::new("spec.clusterIPs", json!([requested]), why))
+            Err(AllocationError::new("spec.clusterIPs", json!([requested]), why))
         };
         if requested.is_empty() {
             let free = self.free_address(&services, name).map(|address| address.to_string());
-            return free.ok_or_else(|| Refusal::new("spec.clusterIP", "", "range is full"));
+            return free.ok_or_else(|| AllocationError::new("spec.clusterIP", "", "range is full"));
         }
         match requested.parse::<Ipv4Addr>() {
             Ok(address) if is_usable(&services, address, name) => match self.holder(&address, name) {
@@ -199,7 +199,7 @@ impl ServiceAllocator {
         places.find(|address| self.holder(address, name).is_none())
     }
 
-    fn give_ports(&self, name: (&str, &str), old: &Value, spec: &mut Value) -> Vec<Refusal> {
+    fn give_ports(&self, name: (&str, &str), old: &Value, spec: &mut Value) -> Vec<AllocationError> {
         let mut refusals = Vec::new();
         let gives = spec["allocateLoadBalancerNodePorts"] != false || spec["type"] != "LoadBalancer";
         let mut own: BTreeSet<(Protocol, u16)> = elements(&spec["ports"])
@@ -213,7 +213,8 @@ impl ServiceAllocator {
         let Some(ports) = spec.get_mut("ports").and_then(Value::as_array_mut) else { return refusals };
         for (i, port) in ports.iter_mut().enumerate().filter(|(_, port)| port.is_object()) {
             let (protocol, before) = (protocol(&port["protocol"]), had(port));
-            let refuse = |number: u16, why: &str| Refusal::new(format!("spec.ports[{i}].nodePort"), number, why);
+            let refuse =
+                |number: u16, why: &str| AllocationError::new(format!("spec.ports[{i}].nodePort"), number, why);
             let taken = |number: u16| another(self.by_port.get(&(protocol, number)), name).is_some();
             match number(&port["nodePort"]).or(before) {
                 Some(number) if before == Some(number) => port["nodePort"] = number.into(),
@@ -339,14 +340,14 @@ fn is_usable(services: &Ipv4Net, address: Ipv4Addr, name: (&str, &str)) -> bool 
 }
 
 /// Pods only have IPv4, so `PreferDualStack` gets IPv4.
-fn families(spec: &mut Value) -> Option<Refusal> {
+fn families(spec: &mut Value) -> Option<AllocationError> {
     let six = elements(&spec["ipFamilies"]).position(|family| family == "IPv6");
     if let Some(i) = six.filter(|_| !elements(&spec["ipFamilies"]).any(|family| family == "IPv4")) {
-        return Some(Refusal::new(format!("spec.ipFamilies[{i}]"), "IPv6", "not configured on this cluster"));
+        return Some(AllocationError::new(format!("spec.ipFamilies[{i}]"), "IPv6", "not configured on this cluster"));
     }
     if spec["ipFamilyPolicy"] == "RequireDualStack" {
         let why = "this cluster is not configured for dual-stack services";
-        return Some(Refusal::new("spec.ipFamilyPolicy", "RequireDualStack", why));
+        return Some(AllocationError::new("spec.ipFamilyPolicy", "RequireDualStack", why));
     }
     spec["ipFamilies"] = json!(["IPv4"]);
     if spec["ipFamilyPolicy"].is_null() {

@@ -108,7 +108,7 @@ pub struct Attached {
 
 /// A node port that a Service is denied on this node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PortRefusal {
+pub struct PortRejection {
     /// The Service.
     pub service: NameIn,
     /// Its port.
@@ -184,7 +184,7 @@ impl NetworkPlanner {
 
     /// The plan, if this node has a subnet, and the ports denied here. `order` gives the Services' precedence.
     #[must_use]
-    pub fn plan(&self, from: &Sources<'_>, order: &[NameIn]) -> Option<(Plan, BTreeSet<PortRefusal>)> {
+    pub fn plan(&self, from: &Sources<'_>, order: &[NameIn]) -> Option<(Plan, BTreeSet<PortRejection>)> {
         let subnet = from.subnets.get(from.me)?;
         let host_ports: Vec<HostPort> = from.pods.iter().flat_map(|pod| pod.host_ports.clone()).collect();
         let mut refused = BTreeSet::new();
@@ -205,7 +205,7 @@ impl NetworkPlanner {
                 if let Some(why) = kept.or_else(|| taken.get(&at).cloned()).or_else(rival) {
                     port.on_nodes = false;
                     let has_address = from.exposure.lan.services.contains_key(name);
-                    refused.insert(PortRefusal { service: name.clone(), port: port.port, why, has_address });
+                    refused.insert(PortRejection { service: name.clone(), port: port.port, why, has_address });
                 }
             }
             services.push(service);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     /// Plans for two `web` pods, one per node, and these Services selecting them, in order of precedence.
-    fn planned(services: &[(&str, Value)], in_use: &[u16]) -> (Plan, BTreeSet<PortRefusal>) {
+    fn planned(services: &[(&str, Value)], in_use: &[u16]) -> (Plan, BTreeSet<PortRejection>) {
         planned_with(services, in_use, None, &Observed::default())
     }
 
@@ -396,7 +396,7 @@ mod tests {
         in_use: &[u16],
         settings: Option<Value>,
         observed: &Observed,
-    ) -> (Plan, BTreeSet<PortRefusal>) {
+    ) -> (Plan, BTreeSet<PortRejection>) {
         let mut endpoints = Endpoints::default();
         for n in 1..=2 {
             let pod = json!({

@@ -26,7 +26,7 @@ use skein_values::dns::CONFINED_ANNOTATION;
 use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 
-pub use self::admit::{Refusal, Write, admit, may_concern_others};
+pub use self::admit::{TenancyError, Write, admit, may_concern_others};
 use super::endpoints::{Endpoints, NameIn};
 use super::service::{ServiceSpec, ServiceType};
 

@@ -26,7 +26,7 @@ use crate::metrics::Metrics;
 pub use crate::sessions::{Duplex, PeerStream};
 pub use skein_kube::apply::Authored;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
-pub use skein_netplan::address::Refusal;
+pub use skein_netplan::address::AllocationError;
 
 pub use skein_runtime::meter::{ContainerUsage, NodeUsage, Used};
 
@@ -171,7 +171,7 @@ pub trait Backend: LogSource + UsageSource {
         name: ApiRef,
         before: Option<Arc<Value>>,
         service: Value,
-    ) -> BoxFuture<'_, Result<Result<Value, Vec<Refusal>>, Stopped>>;
+    ) -> BoxFuture<'_, Result<Result<Value, Vec<AllocationError>>, Stopped>>;
 
     /// What the author of a Service, an Ingress or a pod should know of the ports and the address that it asks for.
     fn port_warnings(&self, name: ApiRef, object: Value) -> BoxFuture<'_, Result<Vec<String>, Stopped>>;

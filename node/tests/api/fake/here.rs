@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_api::backend::{
-    Authored, ContainerUsage, LogError, LogRequest, LogSource, LogStream, NodeUsage, Refusal, UsageSource, Used,
+    AllocationError, Authored, ContainerUsage, LogError, LogRequest, LogSource, LogStream, NodeUsage, UsageSource, Used,
 };
 use skein_api::managers;
 use skein_crdt_state::{Hlc, Leaf, LeafPath, ObjectKey};
@@ -77,7 +77,7 @@ impl Fake {
         name: &ApiRef,
         before: Option<&Value>,
         mut service: Value,
-    ) -> Result<Value, Vec<Refusal>> {
+    ) -> Result<Value, Vec<AllocationError>> {
         let Some(range) = self.range.get() else { return Ok(service) };
         let mut book = ServiceAllocator::default();
         let inner = self.inner.lock().unwrap();

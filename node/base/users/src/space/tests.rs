@@ -19,12 +19,12 @@ fn wanted(kind: &str, limits: &Limits) -> DesiredObject {
 #[test]
 fn a_name_must_fit_a_namespace_and_not_be_the_clusters() {
     for name in ["", "Ann", "ann_lee", "-ann", "ann-", "a/b", "ann@school", "ännchen", &"a".repeat(64)] {
-        assert_eq!(Space::new(name, None), Err(Refusal::Malformed(name.to_owned())));
+        assert_eq!(Space::new(name, None), Err(AddUserError::Malformed(name.to_owned())));
     }
     for name in ["admin", "root", "default", "kube-system"] {
-        assert_eq!(Space::new(name, None), Err(Refusal::Reserved(name.to_owned())));
+        assert_eq!(Space::new(name, None), Err(AddUserError::Reserved(name.to_owned())));
     }
-    assert_eq!(Space::new("kube", Some("system")), Err(Refusal::Reserved("kube-system".into())));
+    assert_eq!(Space::new("kube", Some("system")), Err(AddUserError::Reserved("kube-system".into())));
     assert_eq!(Space::new("ann", Some("Week_2")).unwrap().namespace, "ann-week-2");
 }
 
@@ -33,13 +33,13 @@ fn what_is_in_use_is_handed_over_only_on_request_and_another_users_namespace_nev
     let mut removed = namespace(Some("ann"), None);
     removed["metadata"]["annotations"][REMOVED_ANNOTATION] = "2026-01-31T12:00:00Z".into();
     let viewer = List { items: vec![User { name: "ann".into(), ..User::default() }], ..List::default() };
-    let of_bob = Refusal::OfUser { namespace: "ann".into(), user: "bob".into() };
+    let of_bob = AddUserError::OfUser { namespace: "ann".into(), user: "bob".into() };
     for (stored, users, refusal, when_adopting) in [
         (None, List::default(), None, None),
         (Some(namespace(Some("ann"), None)), List::default(), None, None),
-        (None, viewer, Some(Refusal::NameInUse("ann".into())), None),
-        (Some(namespace(None, None)), List::default(), Some(Refusal::Exists("ann".into())), None),
-        (Some(removed), List::default(), Some(Refusal::Left("ann".into())), None),
+        (None, viewer, Some(AddUserError::NameInUse("ann".into())), None),
+        (Some(namespace(None, None)), List::default(), Some(AddUserError::Exists("ann".into())), None),
+        (Some(removed), List::default(), Some(AddUserError::Left("ann".into())), None),
         (Some(namespace(Some("bob"), None)), List::default(), Some(of_bob.clone()), Some(of_bob)),
     ] {
         let check = |adopt| ann().check(stored.as_ref(), &users, adopt).err();

@@ -12,7 +12,7 @@ use skein_model::request::TokenRole;
 
 use super::exchange::{Joiner, Parties, SessionId};
 use super::invitations::{Invitations, Offer};
-use super::wire::{Began, JoinRequest, Refusal, read};
+use super::wire::{Began, JoinRejection, JoinRequest, read};
 use crate::token::JoinToken;
 
 const STRANGER: NodeId = NodeId([1; 32]);
@@ -96,8 +96,8 @@ impl Inviter {
     /// When a sender without the code is given the invitation's secret.
     pub fn hear(&mut self, bytes: &[u8]) -> &'static str {
         // A joiner reads what a member answers, which may be anything as well.
-        let _ = read::<Result<Began, Refusal>>(bytes);
-        let _ = read::<Result<Vec<u8>, Refusal>>(bytes);
+        let _ = read::<Result<Began, JoinRejection>>(bytes);
+        let _ = read::<Result<Vec<u8>, JoinRejection>>(bytes);
         let Some(question) = JoinRequest::decode(bytes) else { return "no question" };
         let ends = Parties { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
         match question {
@@ -121,11 +121,11 @@ impl Inviter {
                 session.0[..8].copy_from_slice(&(self.sessions % 4).to_be_bytes());
                 match self.invitations.begin(self.now, &ends, self.number, session, &hello) {
                     Ok(_) => "began",
-                    Err(Refusal::None) => {
+                    Err(JoinRejection::None) => {
                         self.open();
                         "over"
                     }
-                    Err(Refusal::Busy) => {
+                    Err(JoinRejection::Busy) => {
                         self.now += Duration::from_secs(31);
                         "busy"
                     }
@@ -135,7 +135,7 @@ impl Inviter {
             JoinRequest::Prove { session, proof } => {
                 match self.invitations.prove(self.now, STRANGER, session, &proof) {
                     Ok(_) => panic!("a stranger without the code was given the token"),
-                    Err(Refusal::OtherCode { .. }) => "wrong",
+                    Err(JoinRejection::OtherCode { .. }) => "wrong",
                     Err(_) => "no session",
                 }
             }

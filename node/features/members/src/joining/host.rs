@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::code::Code;
 use super::exchange::{Parties, SessionId};
 use super::invitations::{Invitations, Offer, SESSION_LIFETIME, role_name};
-use super::wire::{Began, Refusal};
+use super::wire::{Began, JoinRejection};
 use crate::invitation::InvitationStatus;
 use crate::token::JoinToken;
 
@@ -40,9 +40,9 @@ impl Host {
     ///
     /// # Errors
     /// When as many are open as may be, or the system gives no randomness.
-    pub(crate) fn open(&self, offer: Offer, lifetime: Duration) -> Result<Code, Refusal> {
+    pub(crate) fn open(&self, offer: Offer, lifetime: Duration) -> Result<Code, JoinRejection> {
         let mut random = [0; 5];
-        getrandom::fill(&mut random).map_err(|_| Refusal::Busy)?;
+        getrandom::fill(&mut random).map_err(|_| JoinRejection::Busy)?;
         let role = offer.token.role;
         let code = self.book().open(Instant::now(), offer, lifetime, random)?;
         info!(number = code.number(), seconds = lifetime.as_secs(), "invited {}", role_name(role));
@@ -64,9 +64,9 @@ impl Host {
     }
 
     /// Starts an exchange with a joiner.
-    pub(crate) fn begin(self: &Arc<Self>, stranger: NodeId, number: u8, hello: &[u8]) -> Result<Began, Refusal> {
+    pub(crate) fn begin(self: &Arc<Self>, stranger: NodeId, number: u8, hello: &[u8]) -> Result<Began, JoinRejection> {
         let mut session = SessionId([0; 16]);
-        getrandom::fill(&mut session.0).map_err(|_| Refusal::Busy)?;
+        getrandom::fill(&mut session.0).map_err(|_| JoinRejection::Busy)?;
         let ends = Parties { joiner: stranger, member: self.me, cluster: self.cluster };
         let began = self.book().begin(Instant::now(), &ends, number, session, hello);
         self.report_guessed();
@@ -82,11 +82,11 @@ impl Host {
     }
 
     /// Verifies a joiner's proof and returns the encrypted token.
-    pub(crate) fn prove(&self, stranger: NodeId, session: SessionId, proof: &[u8]) -> Result<Vec<u8>, Refusal> {
+    pub(crate) fn prove(&self, stranger: NodeId, session: SessionId, proof: &[u8]) -> Result<Vec<u8>, JoinRejection> {
         let given = self.book().prove(Instant::now(), stranger, session, proof);
         match &given {
             Ok(_) => info!(%stranger, "a machine has shown the code that it was invited with"),
-            Err(Refusal::OtherCode { tries_left }) => {
+            Err(JoinRejection::OtherCode { tries_left }) => {
                 self.metrics.wrong_codes.increment();
                 warn!(%stranger, tries_left, "a wrong code was tried");
             }

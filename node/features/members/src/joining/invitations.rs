@@ -9,7 +9,7 @@ use skein_model::request::TokenRole;
 
 use super::code::{Code, NUMBERS};
 use super::exchange::{Keys, Parties, SessionId, answer};
-use super::wire::{Began, Refusal};
+use super::wire::{Began, JoinRejection};
 use crate::invitation::{EndReason, InvitationStatus};
 use crate::token::JoinToken;
 
@@ -69,15 +69,15 @@ impl Invitations {
         offer: Offer,
         lifetime: Duration,
         random: [u8; 5],
-    ) -> Result<Code, Refusal> {
+    ) -> Result<Code, JoinRejection> {
         self.sweep(now);
         while self.open.len() >= MAX_INVITATIONS {
             let over = self.open.iter().find(|(_, known)| known.over.is_some()).map(|(number, _)| *number);
-            self.open.remove(&over.ok_or(Refusal::Busy)?);
+            self.open.remove(&over.ok_or(JoinRejection::Busy)?);
         }
         let [first, words @ ..] = random;
         let mut numbers = (0..NUMBERS).map(|step| (first % NUMBERS + step) % NUMBERS);
-        let number = numbers.find(|number| !self.open.contains_key(number)).ok_or(Refusal::Busy)?;
+        let number = numbers.find(|number| !self.open.contains_key(number)).ok_or(JoinRejection::Busy)?;
         let code = Code::new(number, words);
         let (until, came) = (now + lifetime, BTreeSet::new());
         self.open.insert(number, Invitation { code, offer, until, tries_left: TRIES, came, over: None });
@@ -118,15 +118,15 @@ impl Invitations {
         number: u8,
         session: SessionId,
         hello: &[u8],
-    ) -> Result<Began, Refusal> {
+    ) -> Result<Began, JoinRejection> {
         self.sweep(now);
-        let known = self.open.get_mut(&number).filter(|known| known.over.is_none()).ok_or(Refusal::None)?;
+        let known = self.open.get_mut(&number).filter(|known| known.over.is_none()).ok_or(JoinRejection::None)?;
         // Those that are under way may all turn out to be wrong.
-        known.tries_left = known.tries_left.checked_sub(1).ok_or(Refusal::Busy)?;
+        known.tries_left = known.tries_left.checked_sub(1).ok_or(JoinRejection::Busy)?;
         let Ok((keys, hello)) = answer(&known.code, ends, &session, hello) else {
             // No reply was sent, so no guess could be tested.
             known.tries_left += 1;
-            return Err(Refusal::Malformed);
+            return Err(JoinRejection::Malformed);
         };
         let until = now + SESSION_LIFETIME;
         self.sessions.insert(session, Session { number, joiner: ends.joiner, keys, until });
@@ -143,26 +143,26 @@ impl Invitations {
         joiner: NodeId,
         session: SessionId,
         proof: &[u8],
-    ) -> Result<Vec<u8>, Refusal> {
+    ) -> Result<Vec<u8>, JoinRejection> {
         self.sweep(now);
         if self.sessions.get(&session).is_none_or(|known| known.joiner != joiner) {
-            return Err(Refusal::NoSession);
+            return Err(JoinRejection::NoSession);
         }
-        let Some(known) = self.sessions.remove(&session) else { return Err(Refusal::NoSession) };
-        let invitation = self.open.get_mut(&known.number).ok_or(Refusal::None)?;
+        let Some(known) = self.sessions.remove(&session) else { return Err(JoinRejection::NoSession) };
+        let invitation = self.open.get_mut(&known.number).ok_or(JoinRejection::None)?;
         if known.keys.check(proof).is_err() {
             let tries_left = invitation.tries_left;
             self.end_if_guessed(known.number);
-            return Err(Refusal::OtherCode { tries_left });
+            return Err(JoinRejection::OtherCode { tries_left });
         }
         invitation.tries_left = (invitation.tries_left + 1).min(TRIES);
         // A node that retries after a failed join does not count twice.
         let is_room = invitation.came.len() < MAX_JOINERS.min(invitation.offer.uses as usize);
         if invitation.over.is_some() || !(invitation.came.contains(&joiner) || is_room) {
-            return Err(Refusal::None);
+            return Err(JoinRejection::None);
         }
         invitation.came.insert(joiner);
-        let given = postcard::to_stdvec(&invitation.offer.token).map_err(|_| Refusal::Malformed)?;
+        let given = postcard::to_stdvec(&invitation.offer.token).map_err(|_| JoinRejection::Malformed)?;
         Ok(known.keys.give(&given))
     }
 

@@ -16,7 +16,7 @@ use tracing::{debug, info};
 
 use super::code::Code;
 use super::exchange::{Joiner, Parties};
-use super::wire::{Began, JoinRequest, Refusal, read};
+use super::wire::{Began, JoinRejection, JoinRequest, read};
 use crate::admission::JoinError;
 use crate::token::JoinToken;
 
@@ -244,7 +244,7 @@ async fn call<T: serde::de::DeserializeOwned>(
 ) -> Result<T, JoinError> {
     let answer = net.admission(member, addresses.to_vec(), request.encode().into()).await;
     let answer = answer.map_err(|error| JoinError::Unreachable { contacted: 1, why: error.to_string() })?;
-    let answer: Result<T, Refusal> = read(&answer).ok_or(JoinError::Unreadable)?;
+    let answer: Result<T, JoinRejection> = read(&answer).ok_or(JoinError::Unreadable)?;
     answer.map_err(|refusal| JoinError::Code(refusal.to_string()))
 }
 

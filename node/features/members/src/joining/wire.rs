@@ -73,7 +73,7 @@ pub(crate) struct Began {
 
 /// Why a code was rejected. The message is for the joining user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub(crate) enum Refusal {
+pub(crate) enum JoinRejection {
     /// There is no such invitation, or not any more.
     #[error(
         "the invitation is over: it was used, it expired, or wrong codes ended it; ask for a new one (skein invite)"
@@ -137,7 +137,7 @@ mod tests {
             if let Some(request) = JoinRequest::decode(&bytes) {
                 prop_assert_eq!(JoinRequest::decode(&request.encode()), Some(request));
             }
-            let _ = read::<Result<Began, Refusal>>(&bytes);
+            let _ = read::<Result<Began, JoinRejection>>(&bytes);
         }
 
         #[test]

@@ -13,7 +13,7 @@ use skein_values::verb::Verb;
 
 use super::Restore;
 use super::plan::{Plan, Step, without_owners};
-use crate::cluster::{Cluster, Form, Refusal, Report};
+use crate::cluster::{Cluster, Form, Report, StatusError};
 use crate::error::{Error, Result, blocking};
 use crate::manifest::SavedVolume;
 use crate::objects::{CLAIM, Object, SERVICE, with_group};
@@ -86,16 +86,16 @@ async fn return_relations(
     Ok(())
 }
 
-async fn call(cluster: &dyn Cluster, verb: Verb, path: &str, body: &Value) -> std::result::Result<Value, Refusal> {
+async fn call(cluster: &dyn Cluster, verb: Verb, path: &str, body: &Value) -> std::result::Result<Value, StatusError> {
     retried(|| cluster.call(verb, path.to_owned(), body.clone())).await
 }
 
 async fn retried<'a>(
-    request: impl Fn() -> BoxFuture<'a, std::result::Result<Value, Refusal>>,
-) -> std::result::Result<Value, Refusal> {
+    request: impl Fn() -> BoxFuture<'a, std::result::Result<Value, StatusError>>,
+) -> std::result::Result<Value, StatusError> {
     for _ in 0..MAX_RETRIES {
         match request().await {
-            Err(Refusal { code: 429 | 503, .. }) => tokio::time::sleep(PAUSE).await,
+            Err(StatusError { code: 429 | 503, .. }) => tokio::time::sleep(PAUSE).await,
             answer => return answer,
         }
     }
@@ -118,7 +118,7 @@ async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Re
     };
     // Another Service may have taken its address or node ports since.
     for _ in ["address", "ports"] {
-        let Err(Refusal { code: 422, message, fields }) = &written else { break };
+        let Err(StatusError { code: 422, message, fields }) = &written else { break };
         if object.kind() != SERVICE || !skein_values::allocation::give_up(&mut value, fields.iter().map(String::as_str))
         {
             break;
@@ -127,7 +127,7 @@ async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Re
         written = call(cluster, verb, &path, &value).await;
     }
     // A derived object, such as a built-in role or the account `default`, is overridden by an update.
-    if let Err(Refusal { code: 409, .. }) = written {
+    if let Err(StatusError { code: 409, .. }) = written {
         written = call(cluster, Verb::Replace, &object.path(), &value).await;
     }
     // The status of an object that still exists is newer than the backup's.
@@ -152,7 +152,7 @@ async fn return_fields(cluster: &dyn Cluster, object: &Object, report: Report<'_
     let patch = json!({"metadata": {"managedFields": object.managers}});
     match call(cluster, Verb::Patch, &object.path(), &patch).await {
         // An object that was refused is named in the restore's error.
-        Ok(_) | Err(Refusal { code: 404, .. }) => {}
+        Ok(_) | Err(StatusError { code: 404, .. }) => {}
         Err(why) => report(format!("warning: the next apply of {} may need --force-conflicts: {why}", object.title())),
     }
 }

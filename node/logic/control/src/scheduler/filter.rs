@@ -12,7 +12,7 @@ use crate::view::NodeView;
 
 /// Why a node is infeasible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal<'a> {
+pub enum FilterReason<'a> {
     /// It is lost.
     Unreachable,
     /// It has not reported its status yet, or its engine is unresponsive.
@@ -69,7 +69,7 @@ pub enum Refusal<'a> {
     ExistingAntiAffinity(&'a str),
 }
 
-impl Refusal<'_> {
+impl FilterReason<'_> {
     /// Whether the node might do if other pods went.
     pub(super) fn is_for_other_pods(&self) -> bool {
         matches!(self, Self::HostPort(_) | Self::TooManyPods | Self::Cpu | Self::Memory | Self::Storage)
@@ -78,41 +78,41 @@ impl Refusal<'_> {
 }
 
 /// The first reason why a node will not do, in the order in which they are cheap to find and useful to know.
-pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Refusal<'a>> {
+pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<FilterReason<'a>> {
     let node = room.node;
     if !room.is_open && node.observes {
-        return Some(Refusal::Observes);
+        return Some(FilterReason::Observes);
     }
     if !room.is_open && node.lost {
-        return Some(Refusal::Unreachable);
+        return Some(FilterReason::Unreachable);
     }
     if !room.is_open && !node.is_ready() {
-        return Some(Refusal::NotReady);
+        return Some(FilterReason::NotReady);
     }
     if let Some(feature) = needs.newer_feature.filter(|_| !node.features.has(Feature::Sidecars)) {
-        return Some(Refusal::Outdated(feature));
+        return Some(FilterReason::Outdated(feature));
     }
     if let Some(feature) = needs.engine_option.filter(|_| !node.features.has(Feature::EngineOptions)) {
-        return Some(Refusal::Outdated(feature));
+        return Some(FilterReason::Outdated(feature));
     }
     if let Some(feature) = needs.late_engine_option.filter(|_| !node.features.has(Feature::ClusterSocket)) {
-        return Some(Refusal::Outdated(feature));
+        return Some(FilterReason::Outdated(feature));
     }
     if let Some(feature) = needs.csi_volume.filter(|_| !node.features.has(Feature::CsiVolumes)) {
-        return Some(Refusal::Outdated(feature));
+        return Some(FilterReason::Outdated(feature));
     }
     if needs.needs_containers && node.capacity.runs_processes() {
-        return Some(Refusal::NoContainers);
+        return Some(FilterReason::NoContainers);
     }
     if !needs.node_name.is_empty() {
         // As in Kubernetes, `nodeName` bypasses scheduling. The node still runs its own admission.
-        return (*needs.node_name != *node.name).then_some(Refusal::NodeName);
+        return (*needs.node_name != *node.name).then_some(FilterReason::NodeName);
     }
     if !room.is_open && node.unschedulable {
-        return Some(Refusal::Unschedulable);
+        return Some(FilterReason::Unschedulable);
     }
-    if let Some(refusal) = unselected(node, needs) {
-        return Some(refusal);
+    if let Some(reason) = unselected(node, needs) {
+        return Some(reason);
     }
     if let Some(known) = room.architectures
         && let Some(image) = needs
@@ -120,30 +120,31 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
             .iter()
             .find(|image| known.lacks(&needs.inter_pod.namespace, image, &node.capacity.architecture))
     {
-        return Some(Refusal::Architecture(image));
+        return Some(FilterReason::Architecture(image));
     }
     if let Some(protocol) = needs.shares.iter().find(|protocol| !node.can_mount(**protocol)) {
-        return Some(Refusal::CannotMount(*protocol));
+        return Some(FilterReason::CannotMount(*protocol));
     }
     if let Some(taint) = untolerated(room, needs) {
-        return Some(Refusal::Taint(taint));
+        return Some(FilterReason::Taint(taint));
     }
     if let Some(port) = needs.host_ports.iter().find(|port| room.used.ports().any(|taken| taken.collides(port))) {
-        return Some(Refusal::HostPort(port.port));
+        return Some(FilterReason::HostPort(port.port));
     }
     if room.used.pods() >= room.max_pods {
-        return Some(Refusal::TooManyPods);
+        return Some(FilterReason::TooManyPods);
     }
     // Last, so that a node which is refused for this alone is known to fit otherwise.
-    resources(room, needs).or_else(|| if room.is_open { None } else { node.fault_against(needs).map(Refusal::Unfit) })
+    resources(room, needs)
+        .or_else(|| if room.is_open { None } else { node.fault_against(needs).map(FilterReason::Unfit) })
 }
 
 /// Why a node is not among those that the pod selects.
-pub(super) fn unselected(node: &NodeView, needs: &PodNeeds) -> Option<Refusal<'static>> {
+pub(super) fn unselected(node: &NodeView, needs: &PodNeeds) -> Option<FilterReason<'static>> {
     if needs.node_selector.iter().any(|(key, value)| node.labels.get(key) != Some(value)) {
-        return Some(Refusal::NodeSelector);
+        return Some(FilterReason::NodeSelector);
     }
-    (!needs.node_affinity.admits(&node.name, &node.labels)).then_some(Refusal::NodeAffinity)
+    (!needs.node_affinity.admits(&node.name, &node.labels)).then_some(FilterReason::NodeAffinity)
 }
 
 /// Whether a pod could run on a node if that were reachable, uncordoned and empty.
@@ -178,21 +179,21 @@ fn repelling<'a>(node: &'a NodeView, needs: &PodNeeds) -> Option<&'a Taint> {
     node.taints.iter().map(|(taint, _)| taint).find(repels)
 }
 
-fn resources<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Refusal<'a>> {
+fn resources<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<FilterReason<'a>> {
     if needs.cpu_millis > 0 && needs.cpu_millis > room.cpu_millis.saturating_sub(room.used.cpu_millis()) {
-        return Some(Refusal::Cpu);
+        return Some(FilterReason::Cpu);
     }
     if needs.memory_bytes > 0 && needs.memory_bytes > room.memory_bytes.saturating_sub(room.used.memory_bytes()) {
-        return Some(Refusal::Memory);
+        return Some(FilterReason::Memory);
     }
     if needs.storage_bytes > 0
         && room.node.storage_bytes.is_some_and(|all| needs.storage_bytes > room.used.storage_left(all))
     {
-        return Some(Refusal::Storage);
+        return Some(FilterReason::Storage);
     }
     if needs.other.is_empty() {
         return None;
     }
-    let in_use = || room.node.offer.lacks(&room.used.other(), &needs.other).map(Refusal::InUse);
-    missing(room.node, needs).map(Refusal::Resource).or_else(in_use)
+    let in_use = || room.node.offer.lacks(&room.used.other(), &needs.other).map(FilterReason::InUse);
+    missing(room.node, needs).map(FilterReason::Resource).or_else(in_use)
 }

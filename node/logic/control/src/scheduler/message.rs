@@ -7,14 +7,14 @@ use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{NOT_READY, UNREACHABLE};
 use skein_values::wording::NO_FREE_PORTS;
 
-use super::{NodeRoom, Refusal};
+use super::{FilterReason, NodeRoom};
 
 /// The most nodes detailed in a message; a summary covers all.
 const MAX_DETAILS: usize = 8;
 
 /// `0/5 nodes are available: 2 Insufficient cpu, ...` as in Kubernetes, then each node in turn.
 pub(super) fn explain<'a>(
-    verdicts: impl Iterator<Item = (&'a NodeRoom<'a>, Option<Refusal<'a>>)>,
+    verdicts: impl Iterator<Item = (&'a NodeRoom<'a>, Option<FilterReason<'a>>)>,
     needs: &PodNeeds,
 ) -> String {
     let (mut all, mut fitting) = (0, 0);
@@ -26,7 +26,7 @@ pub(super) fn explain<'a>(
         if !needs.other.is_empty() {
             rooms.push(room);
         }
-        if let Some(Refusal::Resource(name) | Refusal::InUse(name)) = refusal {
+        if let Some(FilterReason::Resource(name) | FilterReason::InUse(name)) = refusal {
             lacking = Some(name);
         }
         let Some(refusal) = refusal else {
@@ -78,97 +78,101 @@ fn used_by(room: &NodeRoom<'_>, name: &str) -> String {
 }
 
 /// Why a node will not do, with the numbers.
-pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeeds) -> String {
+pub(super) fn detail(room: &NodeRoom<'_>, reason: &FilterReason<'_>, needs: &PodNeeds) -> String {
     let capacity = &room.node.capacity;
     let domain = |key: &str| format!("{key}={}", room.node.labels.get(key).map_or("", String::as_str));
-    match refusal {
-        Refusal::Unreachable if room.node.alive => "it has not responded recently".to_owned(),
-        Refusal::Unreachable => "it is unreachable".to_owned(),
-        Refusal::NotReady if room.node.is_shutting_down => "its machine is shutting down".to_owned(),
-        Refusal::NotReady if !room.node.reported => "it has not reported its capacity yet".to_owned(),
-        Refusal::NotReady => format!("its engine does not answer ({})", capacity.message),
-        Refusal::Unfit(fault) => fault.message.clone(),
-        Refusal::Observes => "it is an observer, which runs no pods".to_owned(),
-        Refusal::Outdated(feature) => format!("its release of skein has no {feature}; upgrade it"),
-        Refusal::CannotMount(protocol) => format!("it cannot mount {protocol}, which needs {}", protocol.needs()),
-        Refusal::NoContainers => "it runs pods as plain processes, which Pod Security forbids".to_owned(),
-        Refusal::NodeName => format!("the pod asks for node {}", needs.node_name),
-        Refusal::Unschedulable => "it is cordoned".to_owned(),
-        Refusal::NodeSelector => {
+    match reason {
+        FilterReason::Unreachable if room.node.alive => "it has not responded recently".to_owned(),
+        FilterReason::Unreachable => "it is unreachable".to_owned(),
+        FilterReason::NotReady if room.node.is_shutting_down => "its machine is shutting down".to_owned(),
+        FilterReason::NotReady if !room.node.reported => "it has not reported its capacity yet".to_owned(),
+        FilterReason::NotReady => format!("its engine does not answer ({})", capacity.message),
+        FilterReason::Unfit(fault) => fault.message.clone(),
+        FilterReason::Observes => "it is an observer, which runs no pods".to_owned(),
+        FilterReason::Outdated(feature) => format!("its release of skein has no {feature}; upgrade it"),
+        FilterReason::CannotMount(protocol) => format!("it cannot mount {protocol}, which needs {}", protocol.needs()),
+        FilterReason::NoContainers => "it runs pods as plain processes, which Pod Security forbids".to_owned(),
+        FilterReason::NodeName => format!("the pod asks for node {}", needs.node_name),
+        FilterReason::Unschedulable => "it is cordoned".to_owned(),
+        FilterReason::NodeSelector => {
             let missing = needs.node_selector.iter().filter(|(key, value)| room.node.labels.get(*key) != Some(value));
             let missing: Vec<String> = missing.map(|(key, value)| format!("{key}={value}")).collect();
             format!("it lacks the label {}", missing.join(", "))
         }
-        Refusal::NodeAffinity => "it does not match the pod's node affinity".to_owned(),
-        Refusal::Architecture(image) => {
+        FilterReason::NodeAffinity => "it does not match the pod's node affinity".to_owned(),
+        FilterReason::Architecture(image) => {
             format!("image {image} is not built for its architecture, {}", capacity.architecture)
         }
-        Refusal::Taint(taint) => format!("the pod does not tolerate its taint {taint}"),
-        Refusal::NoData => "the pod's data is on another node".to_owned(),
-        Refusal::KeepsNoCopies => {
+        FilterReason::Taint(taint) => format!("the pod does not tolerate its taint {taint}"),
+        FilterReason::NoData => "the pod's data is on another node".to_owned(),
+        FilterReason::KeepsNoCopies => {
             "it has none of the pod's volumes, and replicated ones need root, /dev/fuse, loop devices and e2fsprogs"
                 .to_owned()
         }
-        Refusal::PodAffinity(key) if room.node.labels.contains_key(*key) => {
+        FilterReason::PodAffinity(key) if room.node.labels.contains_key(*key) => {
             format!("{} has no pod that this one must be beside", domain(key))
         }
-        Refusal::PodAffinity(key) | Refusal::SpreadLabel(key) => format!("it lacks the label {key}"),
-        Refusal::Skew(key) => format!("{} would have more pods than maxSkew allows", domain(key)),
-        Refusal::PodAntiAffinity(key) => format!("{} has a pod that this one must be apart from", domain(key)),
-        Refusal::ExistingAntiAffinity(key) => format!("{} has a pod that must be apart from this one", domain(key)),
-        Refusal::HostPort(port) => format!("host port {port} is taken"),
-        Refusal::TooManyPods => format!("it runs {} of at most {} pods", room.used.pods(), capacity.max_pods),
-        Refusal::Cpu => {
+        FilterReason::PodAffinity(key) | FilterReason::SpreadLabel(key) => format!("it lacks the label {key}"),
+        FilterReason::Skew(key) => format!("{} would have more pods than maxSkew allows", domain(key)),
+        FilterReason::PodAntiAffinity(key) => format!("{} has a pod that this one must be apart from", domain(key)),
+        FilterReason::ExistingAntiAffinity(key) => {
+            format!("{} has a pod that must be apart from this one", domain(key))
+        }
+        FilterReason::HostPort(port) => format!("host port {port} is taken"),
+        FilterReason::TooManyPods => format!("it runs {} of at most {} pods", room.used.pods(), capacity.max_pods),
+        FilterReason::Cpu => {
             let free = capacity.cpu_millis.saturating_sub(room.used.cpu_millis());
             format!("{}m cpu asked for, {free}m of {}m free", needs.cpu_millis, capacity.cpu_millis)
         }
-        Refusal::Memory => {
+        FilterReason::Memory => {
             let free = capacity.memory_bytes.saturating_sub(room.used.memory_bytes());
             let mib = |bytes: u64| bytes.div_ceil(1 << 20);
             let (asked, all) = (mib(needs.memory_bytes), capacity.memory_bytes >> 20);
             format!("{asked}Mi memory asked for, {}Mi of {all}Mi free", free >> 20)
         }
-        Refusal::Storage => {
+        FilterReason::Storage => {
             let all = room.node.storage_bytes.unwrap_or(0);
             let (asked, free) = (needs.storage_bytes.div_ceil(1 << 20), room.used.storage_left(all) >> 20);
             format!("{asked}Mi ephemeral-storage asked for, {free}Mi of {}Mi free", all >> 20)
         }
-        Refusal::Resource(name) => match room.node.offer.total(name) {
+        FilterReason::Resource(name) => match room.node.offer.total(name) {
             0 => format!("it has no {name}"),
             total => format!("it has only {total} of {name}"),
         },
-        Refusal::InUse(name) => format!("its {name} is taken{}", used_by(room, name)),
+        FilterReason::InUse(name) => format!("its {name} is taken{}", used_by(room, name)),
     }
 }
 
 /// Kubernetes' wording, which tools match on.
-fn reason(refusal: &Refusal<'_>) -> String {
-    match refusal {
-        Refusal::Unreachable => format!("node(s) had untolerated taint {{{UNREACHABLE}: }}"),
-        Refusal::NotReady => format!("node(s) had untolerated taint {{{NOT_READY}: }}"),
-        Refusal::Unfit(fault) => format!("node(s) had untolerated taint {{{}: }}", fault.taint()),
-        Refusal::Observes => "node(s) were observers".to_owned(),
-        Refusal::Outdated(_) => "node(s) ran an earlier release of skein".to_owned(),
-        Refusal::CannotMount(protocol) => format!("node(s) could not mount {protocol}"),
-        Refusal::NoContainers => "node(s) ran pods as plain processes, which Pod Security forbids".to_owned(),
-        Refusal::NodeName => "node(s) didn't match the requested node name".to_owned(),
-        Refusal::Unschedulable => "node(s) were unschedulable".to_owned(),
-        Refusal::NodeSelector | Refusal::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
-        Refusal::Architecture(_) => "node(s) had an architecture that the image lacks".to_owned(),
-        Refusal::Taint(taint) => format!("node(s) had untolerated taint {taint}"),
-        Refusal::NoData | Refusal::KeepsNoCopies => "node(s) had volume node affinity conflict".to_owned(),
-        Refusal::SpreadLabel(_) => {
+fn reason(reason: &FilterReason<'_>) -> String {
+    match reason {
+        FilterReason::Unreachable => format!("node(s) had untolerated taint {{{UNREACHABLE}: }}"),
+        FilterReason::NotReady => format!("node(s) had untolerated taint {{{NOT_READY}: }}"),
+        FilterReason::Unfit(fault) => format!("node(s) had untolerated taint {{{}: }}", fault.taint()),
+        FilterReason::Observes => "node(s) were observers".to_owned(),
+        FilterReason::Outdated(_) => "node(s) ran an earlier release of skein".to_owned(),
+        FilterReason::CannotMount(protocol) => format!("node(s) could not mount {protocol}"),
+        FilterReason::NoContainers => "node(s) ran pods as plain processes, which Pod Security forbids".to_owned(),
+        FilterReason::NodeName => "node(s) didn't match the requested node name".to_owned(),
+        FilterReason::Unschedulable => "node(s) were unschedulable".to_owned(),
+        FilterReason::NodeSelector | FilterReason::NodeAffinity => {
+            "node(s) didn't match Pod's node affinity/selector".to_owned()
+        }
+        FilterReason::Architecture(_) => "node(s) had an architecture that the image lacks".to_owned(),
+        FilterReason::Taint(taint) => format!("node(s) had untolerated taint {taint}"),
+        FilterReason::NoData | FilterReason::KeepsNoCopies => "node(s) had volume node affinity conflict".to_owned(),
+        FilterReason::SpreadLabel(_) => {
             "node(s) didn't match pod topology spread constraints (missing required label)".to_owned()
         }
-        Refusal::Skew(_) => "node(s) didn't match pod topology spread constraints".to_owned(),
-        Refusal::PodAffinity(_) => "node(s) didn't match pod affinity rules".to_owned(),
-        Refusal::ExistingAntiAffinity(_) => "node(s) didn't satisfy existing pods anti-affinity rules".to_owned(),
-        Refusal::PodAntiAffinity(_) => "node(s) didn't match pod anti-affinity rules".to_owned(),
-        Refusal::HostPort(_) => NO_FREE_PORTS.to_owned(),
-        Refusal::TooManyPods => "Too many pods".to_owned(),
-        Refusal::Cpu => "Insufficient cpu".to_owned(),
-        Refusal::Memory => "Insufficient memory".to_owned(),
-        Refusal::Storage => "Insufficient ephemeral-storage".to_owned(),
-        Refusal::Resource(name) | Refusal::InUse(name) => format!("Insufficient {name}"),
+        FilterReason::Skew(_) => "node(s) didn't match pod topology spread constraints".to_owned(),
+        FilterReason::PodAffinity(_) => "node(s) didn't match pod affinity rules".to_owned(),
+        FilterReason::ExistingAntiAffinity(_) => "node(s) didn't satisfy existing pods anti-affinity rules".to_owned(),
+        FilterReason::PodAntiAffinity(_) => "node(s) didn't match pod anti-affinity rules".to_owned(),
+        FilterReason::HostPort(_) => NO_FREE_PORTS.to_owned(),
+        FilterReason::TooManyPods => "Too many pods".to_owned(),
+        FilterReason::Cpu => "Insufficient cpu".to_owned(),
+        FilterReason::Memory => "Insufficient memory".to_owned(),
+        FilterReason::Storage => "Insufficient ephemeral-storage".to_owned(),
+        FilterReason::Resource(name) | FilterReason::InUse(name) => format!("Insufficient {name}"),
     }
 }

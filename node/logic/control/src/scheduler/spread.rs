@@ -9,7 +9,7 @@ use skein_model::objects::inter_pod::{Replica, SpreadConstraint};
 use skein_model::objects::needs::PodNeeds;
 
 use super::domains::Counts;
-use super::{Refusal, Room, filter};
+use super::{FilterReason, Room, filter};
 
 /// The pods that a constraint selects, by domain.
 #[derive(Debug)]
@@ -72,11 +72,11 @@ impl Spread {
     }
 
     /// Why a node will not do.
-    pub(super) fn refusal(&self, node: usize) -> Option<Refusal<'_>> {
+    pub(super) fn refusal(&self, node: usize) -> Option<FilterReason<'_>> {
         let (max_skew, key) = (self.max_skew?, self.counts.key());
-        let Some(pods) = self.counts.at(node) else { return Some(Refusal::SpreadLabel(key)) };
+        let Some(pods) = self.counts.at(node) else { return Some(FilterReason::SpreadLabel(key)) };
         let least = self.domains_with.first_key_value().filter(|_| !self.lacks_domains).map_or(0, |(pods, _)| *pods);
-        (pods + i64::from(self.selects_itself) - least > max_skew).then_some(Refusal::Skew(key))
+        (pods + i64::from(self.selects_itself) - least > max_skew).then_some(FilterReason::Skew(key))
     }
 
     /// How much speaks against a node that will do. One without the label is the last choice.

@@ -10,7 +10,7 @@ use skein_model::objects::needs::PodNeeds;
 
 use super::domains::Counts;
 use super::spread::Spread;
-use super::{Refusal, Room};
+use super::{FilterReason, Room};
 
 /// How much an existing pod's required affinity draws the pods that it selects: Kubernetes' `hardPodAffinityWeight`.
 const REQUIRED_AFFINITY_WEIGHT: i64 = 1;
@@ -116,22 +116,25 @@ impl Topology {
     }
 
     /// The first reason why a node will not do, in the order of Kubernetes.
-    pub(super) fn refusal(&self, node: usize) -> Option<Refusal<'_>> {
-        if let Some(refusal) = self.spread.iter().find_map(|spread| spread.refusal(node)) {
-            return Some(refusal);
+    pub(super) fn refusal(&self, node: usize) -> Option<FilterReason<'_>> {
+        if let Some(reason) = self.spread.iter().find_map(|spread| spread.refusal(node)) {
+            return Some(reason);
         }
         // Of pods that want to be beside each other one has to be the first.
         let is_first = self.has_affinity_to_itself && self.affinity.iter().all(|counts| counts.total() == 0);
         if let Some(unmet) =
             self.affinity.iter().find(|counts| counts.at(node).is_none_or(|pods| pods == 0 && !is_first))
         {
-            return Some(Refusal::PodAffinity(unmet.key()));
+            return Some(FilterReason::PodAffinity(unmet.key()));
         }
         let has_pods = |counts: &&Counts| counts.at(node).is_some_and(|pods| pods > 0);
         if let Some(counts) = self.anti_affinity.iter().find(has_pods) {
-            return Some(Refusal::PodAntiAffinity(counts.key()));
+            return Some(FilterReason::PodAntiAffinity(counts.key()));
         }
-        self.existing_anti_affinity.values().find(has_pods).map(|counts| Refusal::ExistingAntiAffinity(counts.key()))
+        self.existing_anti_affinity
+            .values()
+            .find(has_pods)
+            .map(|counts| FilterReason::ExistingAntiAffinity(counts.key()))
     }
 
     pub(super) fn preference(&self, node: usize) -> Preference {

@@ -25,7 +25,7 @@ use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::network::PodNetwork;
 use skein_model::status::{Event, NetworkStatus, NodeStatus};
 use skein_netplan::action::Action;
-use skein_netplan::address::{API_SERVICE, Refusal, ServiceAllocator};
+use skein_netplan::address::{API_SERVICE, AllocationError, ServiceAllocator};
 use skein_netplan::endpoints::{Endpoints, NameIn};
 use skein_netplan::exposure::Exposure;
 use skein_netplan::home_names::{self, HomeNames};
@@ -34,7 +34,7 @@ use skein_netplan::lan;
 use skein_netplan::names::Zone;
 use skein_netplan::objects::{RANGE_KIND, range_edit, range_name, range_of, subnet_edits, subnet_of_node, subnets};
 use skein_netplan::plan::Plan;
-use skein_netplan::planner::{Host, NetworkPlanner, Observed, PortRefusal, Sources};
+use skein_netplan::planner::{Host, NetworkPlanner, Observed, PortRejection, Sources};
 use skein_netplan::policy::Policies;
 use skein_netplan::reference::without_foreign_names;
 use skein_netplan::service::SERVICE_KIND;
@@ -77,7 +77,7 @@ pub(crate) struct Network {
     names: Option<Arc<Zone>>,
     /// Whether the names of the home may differ from those in `names`.
     is_home_stale: bool,
-    refused: BTreeSet<PortRefusal>,
+    refused: BTreeSet<PortRejection>,
     /// Who had which port and address when the last plan was made.
     exposure: Exposure,
     observed: Observed,
@@ -121,7 +121,12 @@ impl Node {
 
     /// Allocates or validates a Service's address and node ports; a no-op without a pod network. After an error it must not be stored.
     #[must_use]
-    pub fn give_address(&self, name: (&str, &str), before: Option<&Value>, service: &mut Value) -> Vec<Refusal> {
+    pub fn give_address(
+        &self,
+        name: (&str, &str),
+        before: Option<&Value>,
+        service: &mut Value,
+    ) -> Vec<AllocationError> {
         let Some(range) = range_of(&self.store) else { return Vec::new() };
         self.mark_service(&(name.0.into(), name.1.into()), before, service);
         self.network.book.give(&range, name, before, service)
@@ -460,18 +465,18 @@ impl Node {
         if self.network.plan.as_deref() != Some(&plan) {
             (self.network.plan, self.network.unsent.0) = (Some(Arc::new(plan)), true);
         }
-        let news: Vec<PortRefusal> = refused.difference(&self.network.refused).cloned().collect();
+        let news: Vec<PortRejection> = refused.difference(&self.network.refused).cloned().collect();
         self.network.refused = refused;
         news.iter().filter(|refusal| !refusal.has_address).for_each(|refusal| self.tell_refusal(now, refusal));
     }
 
     /// Ports that Services want on the nodes and do not get on this one.
-    pub fn refused_ports(&self) -> impl Iterator<Item = &PortRefusal> {
+    pub fn refused_ports(&self) -> impl Iterator<Item = &PortRejection> {
         self.network.refused.iter()
     }
 
-    fn tell_refusal(&mut self, now: Now, refusal: &PortRefusal) {
-        let PortRefusal { service, port, why, .. } = refusal;
+    fn tell_refusal(&mut self, now: Now, rejection: &PortRejection) {
+        let PortRejection { service, port, why, .. } = rejection;
         let message = format!("port {port} of {} does not lead to it: {why}", self.config.name);
         self.emit_network_event(now, SERVICE_KIND, service, "PortInUse", message);
     }

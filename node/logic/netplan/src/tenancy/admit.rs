@@ -46,7 +46,7 @@ pub struct Write<'a> {
 
 /// Why a user may not make a write. It names nothing of another namespace.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum TenancyError {
     /// Another namespace has a host.
     #[error(
         "another namespace has the host {0}, or a wildcard that overlaps it; choose another host, or ask an administrator to write this Ingress"
@@ -96,7 +96,7 @@ pub fn may_concern_others(is_ingress: bool, new: &Value) -> bool {
 ///
 /// # Errors
 /// When the user may not have something that it adds. Then `new` must not be stored.
-pub fn admit(write: &Write<'_>, new: &mut Value) -> Result<Vec<String>, Refusal> {
+pub fn admit(write: &Write<'_>, new: &mut Value) -> Result<Vec<String>, TenancyError> {
     let is_administrator = (write.may_write_in)("");
     // What another controller has served is asked for anew.
     let served = write.before.filter(|_| write.was_served || !write.is_served);
@@ -136,7 +136,7 @@ impl Write<'_> {
         }
     }
 
-    fn check_unconfinable(&self, before: Option<&Value>, new: &Value) -> Result<(), Refusal> {
+    fn check_unconfinable(&self, before: Option<&Value>, new: &Value) -> Result<(), TenancyError> {
         let is_foreign = |namespace: &str| !(self.may_write_in)(namespace) && *namespace != *self.name.0;
         if self.is_ingress {
             let Some(gate) = gate_of(&self.name, new).filter(|gate| is_foreign(&gate.0)) else { return Ok(()) };
@@ -146,28 +146,28 @@ impl Write<'_> {
             return if users.any(|(name, user)| gate_of(name, user).as_ref() == Some(&gate)) {
                 Ok(())
             } else {
-                Err(Refusal::Gate)
+                Err(TenancyError::Gate)
             };
         }
         let (old, spec) = (before.map_or_else(ServiceSpec::default, ServiceSpec::of), ServiceSpec::of(new));
         if let Some(address) = spec.external_addresses.iter().find(|it| !old.external_addresses.contains(it)) {
-            return Err(Refusal::ExternalAddress(*address));
+            return Err(TenancyError::ExternalAddress(*address));
         }
         let foreign = self.others.iter().filter(|(name, _)| is_foreign(&name.0));
         let taken: BTreeSet<Ipv4Addr> = foreign.filter_map(|(_, other)| ServiceSpec::of(other).lan_address).collect();
         let added = &lan_addresses(&spec) - &lan_addresses(&old);
-        added.intersection(&taken).next().map_or(Ok(()), |address| Err(Refusal::LanAddress(*address)))
+        added.intersection(&taken).next().map_or(Ok(()), |address| Err(TenancyError::LanAddress(*address)))
     }
 
     /// Such a name leads to the nodes, where the Ingress would answer at ports 80 and 443, with a certificate of the cluster.
-    fn check_lan_names(&self, added: &[Holding]) -> Result<(), Refusal> {
+    fn check_lan_names(&self, added: &[Holding]) -> Result<(), TenancyError> {
         let is_requested = |name: &str| {
             let hosts = [format!("{name}.local"), "*.local".to_owned()].map(Asset::Host);
             added.iter().any(|holding| hosts.contains(&holding.asset))
         };
         let is_foreign = |namespace: &str| !(self.may_write_in)(namespace) && *namespace != *self.name.0;
         match self.lan_names.iter().find(|(namespace, name)| is_requested(name) && is_foreign(namespace)) {
-            Some((_, name)) => Err(Refusal::LanName((*name).to_owned())),
+            Some((_, name)) => Err(TenancyError::LanName((*name).to_owned())),
             None => Ok(()),
         }
     }
@@ -224,11 +224,16 @@ impl Write<'_> {
     }
 
     /// What comes of the object's holdings among all others.
-    fn outcome(&self, own: &[Holding], had: &BTreeSet<Asset>, others: Vec<Holding>) -> Result<Vec<String>, Refusal> {
+    fn outcome(
+        &self,
+        own: &[Holding],
+        had: &BTreeSet<Asset>,
+        others: Vec<Holding>,
+    ) -> Result<Vec<String>, TenancyError> {
         let mut warnings = BTreeSet::new();
         for holding in own.iter().filter(|holding| !had.contains(&holding.asset)) {
             if let (Asset::Address(address), Some(_), true) = (&holding.asset, &holding.request, self.is_early) {
-                return Err(Refusal::TooEarly(*address));
+                return Err(TenancyError::TooEarly(*address));
             }
             warnings.extend(others.iter().filter_map(|other| self.warning(holding, other)));
         }
@@ -245,7 +250,7 @@ impl Write<'_> {
         for asset in losses.of_object(&self.name) {
             match asset {
                 Asset::Host(host) if !had.contains(asset) && !(self.may_write_in)("") => {
-                    return Err(if host.is_empty() { Refusal::NoHost } else { Refusal::Host(host.clone()) });
+                    return Err(if host.is_empty() { TenancyError::NoHost } else { TenancyError::Host(host.clone()) });
                 }
                 _ => drop(warnings.insert(asset.loss())),
             }

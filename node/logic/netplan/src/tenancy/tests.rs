@@ -24,7 +24,7 @@ fn name(text: &str) -> NameIn {
 }
 
 impl Side {
-    fn write(&mut self, user: &str, object: &str, mut new: Value) -> Result<Vec<String>, Refusal> {
+    fn write(&mut self, user: &str, object: &str, mut new: Value) -> Result<Vec<String>, TenancyError> {
         self.now_s += 1;
         let (name, place) = (name(object), self.objects.iter().position(|(known, _)| *known == name(object)));
         let before = place.map(|place| self.objects[place].1.clone());
@@ -107,13 +107,13 @@ fn a_user_gets_no_path_certificate_or_wildcard_on_another_namespaces_host() {
     side.write("ben", "ben", ingress("ben.lan", "/")).unwrap();
     for host in ["exam.school.lan", "*.school.lan", "anna.pages.lan", "ben.lan", "*.lan"] {
         for requested in [ingress(host, "/login"), with_certificate(ingress("anna.lan", "/"), host)] {
-            assert_eq!(side.write("anna", "anna", requested), Err(Refusal::Host(host.to_owned())));
+            assert_eq!(side.write("anna", "anna", requested), Err(TenancyError::Host(host.to_owned())));
         }
     }
     assert_eq!(side.write("anna", "anna", ingress("anna.school.lan", "/")), Ok(Vec::new()));
     assert_eq!(
         side.write("anna", "anna", ingress("exam.school.lan", "/login")),
-        Err(Refusal::Host("exam.school.lan".into()))
+        Err(TenancyError::Host("exam.school.lan".into()))
     );
 }
 
@@ -176,7 +176,7 @@ fn a_users_default_backend_gets_nothing_of_other_namespaces_hosts() {
     side.write("anna", "anna", default.clone()).unwrap();
     let served = ["exam.lan", "anna.lan", "other.lan"].map(|host| side.serves(host, "/login"));
     assert_eq!(served, [None, Some("anna".into()), Some("anna".into())]);
-    assert_eq!(side.write("ben", "ben", default), Err(Refusal::NoHost));
+    assert_eq!(side.write("ben", "ben", default), Err(TenancyError::NoHost));
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn a_restored_object_and_one_that_a_merge_has_changed_stay_confined() {
 #[test]
 fn users_have_the_same_fixed_address_once_all_nodes_keep_them_apart() {
     let mut side = Side { is_early: true, ..Side::default() };
-    assert_eq!(side.write("anna", "anna", fixed("10.0.0.3")), Err(Refusal::TooEarly(Ipv4Addr::new(10, 0, 0, 3))));
+    assert_eq!(side.write("anna", "anna", fixed("10.0.0.3")), Err(TenancyError::TooEarly(Ipv4Addr::new(10, 0, 0, 3))));
     side.is_early = false;
     for user in ["anna", "ben", ADMIN] {
         assert_eq!(side.write(user, user, fixed("10.0.0.3")), Ok(Vec::new()), "{user}");
@@ -237,7 +237,7 @@ fn a_user_keeps_external_addresses_and_adds_none_nor_another_namespaces_on_the_l
     let external = |addresses: Value| json!({"spec": {"externalIPs": addresses}});
     side.write(ADMIN, "anna", external(json!([at(1)]))).unwrap();
     assert_eq!(side.write("anna", "anna", external(json!([at(1)]))), Ok(Vec::new()));
-    assert_eq!(side.write("anna", "anna", external(json!([at(1), at(2)]))), Err(Refusal::ExternalAddress(at(2))));
+    assert_eq!(side.write("anna", "anna", external(json!([at(1), at(2)]))), Err(TenancyError::ExternalAddress(at(2))));
     let noted = annotated(json!({}), "skein.dev/lan-address", "10.0.0.53");
     side.write(ADMIN, "dns", noted.clone()).unwrap();
     for requested in [
@@ -245,7 +245,7 @@ fn a_user_keeps_external_addresses_and_adds_none_nor_another_namespaces_on_the_l
         json!({"spec": {"loadBalancerIP": at(53)}}),
         annotated(json!({}), "metallb.io/loadBalancerIPs", "10.0.0.53"),
     ] {
-        assert_eq!(side.write("ben", "ben", requested), Err(Refusal::LanAddress(at(53))));
+        assert_eq!(side.write("ben", "ben", requested), Err(TenancyError::LanAddress(at(53))));
     }
     assert_eq!(side.write("ben", "ben", json!({"spec": {"loadBalancerIP": at(54)}})), Ok(Vec::new()));
 }
@@ -286,7 +286,7 @@ fn no_ingress_follows_a_users_external_name_out_of_its_namespace() {
 fn a_users_ingress_takes_no_name_that_another_namespace_has_on_the_lan() {
     let write = |user: &str, host: &str| Side::default().write(user, "anna", ingress(host, "/"));
     for (host, name) in [("skein.local", "skein"), ("quiz.local", "quiz"), ("*.local", "skein")] {
-        assert_eq!(write("anna", host), Err(Refusal::LanName(name.to_owned())));
+        assert_eq!(write("anna", host), Err(TenancyError::LanName(name.to_owned())));
         assert_eq!(write(ADMIN, host), Ok(Vec::new()));
     }
     assert_eq!(["diary.local", "free.local", "quiz.lan"].map(|host| write("anna", host).is_ok()), [true; 3]);
@@ -298,7 +298,7 @@ fn another_namespaces_service_is_a_users_gate_only_if_it_is_one_already() {
         annotated(ingress(host, "/"), "skein.dev/auth-url", &format!("http://{at}.svc.cluster.local"))
     };
     let mut side = Side::default();
-    assert_eq!(side.write("anna", "anna", gated("anna.lan", "login.auth")), Err(Refusal::Gate));
+    assert_eq!(side.write("anna", "anna", gated("anna.lan", "login.auth")), Err(TenancyError::Gate));
     assert_eq!(side.write("anna", "anna", gated("anna.lan", "login.anna")), Ok(Vec::new()));
     side.write(ADMIN, "exam", gated("exam.lan", "login.auth")).unwrap();
     assert_eq!(side.write("anna", "anna", gated("anna.lan", "login.auth")), Ok(Vec::new()));

@@ -42,7 +42,7 @@ impl World {
         World { invitations, code, now, sessions: 0 }
     }
 
-    fn begin(&mut self, n: u8, code: Code) -> Result<Attempt, Refusal> {
+    fn begin(&mut self, n: u8, code: Code) -> Result<Attempt, JoinRejection> {
         self.sessions += 1;
         let session = SessionId([self.sessions; 16]);
         let (joiner, hello) = Joiner::new(&code, &ends(n));
@@ -50,12 +50,12 @@ impl World {
         Ok(Attempt { session, keys: joiner.finish(&session, &began.hello).unwrap() })
     }
 
-    fn prove(&mut self, n: u8, attempt: &Attempt) -> Result<JoinToken, Refusal> {
+    fn prove(&mut self, n: u8, attempt: &Attempt) -> Result<JoinToken, JoinRejection> {
         let sealed = self.invitations.prove(self.now, joiner(n), attempt.session, &attempt.keys.proof())?;
         Ok(postcard::from_bytes(&attempt.keys.take(&sealed).unwrap()).unwrap())
     }
 
-    fn try_code(&mut self, n: u8, code: Code) -> Result<JoinToken, Refusal> {
+    fn try_code(&mut self, n: u8, code: Code) -> Result<JoinToken, JoinRejection> {
         let attempt = self.begin(n, code)?;
         self.prove(n, &attempt)
     }
@@ -76,7 +76,7 @@ fn a_joiner_with_the_code_is_given_the_token_and_only_as_many_as_were_invited() 
     assert_eq!(world.try_code(1, code), Ok(token()));
     // Its admission failed, for its name was taken: it asks once more.
     assert_eq!(world.try_code(1, code), Ok(token()));
-    assert_eq!(world.try_code(4, code), Err(Refusal::None));
+    assert_eq!(world.try_code(4, code), Err(JoinRejection::None));
     assert_eq!(world.status().came, [joiner(1).short()]);
 }
 
@@ -85,9 +85,9 @@ fn three_wrong_guesses_end_an_invitation_and_are_told_once() {
     let mut world = World::with(5);
     let (code, wrong) = (world.code, world.wrong());
     for (n, tries_left) in [(1, 2), (4, 1), (1, 0)] {
-        assert_eq!(world.try_code(n, wrong), Err(Refusal::OtherCode { tries_left }));
+        assert_eq!(world.try_code(n, wrong), Err(JoinRejection::OtherCode { tries_left }));
     }
-    assert_eq!(world.try_code(5, code), Err(Refusal::None), "the right code counts no more");
+    assert_eq!(world.try_code(5, code), Err(JoinRejection::None), "the right code counts no more");
     assert_eq!(world.status().over, Some(EndReason::Guessed));
     assert_eq!(world.invitations.take_guessed(world.now), [(42, token())]);
     assert!(world.invitations.take_guessed(world.now).is_empty());
@@ -101,10 +101,10 @@ fn a_guess_that_is_never_proved_counts_as_one() {
         world.begin(1, wrong).unwrap();
     }
     // All tries are under way: a fourth would be one guess too many.
-    assert_eq!(world.try_code(4, code), Err(Refusal::Busy));
+    assert_eq!(world.try_code(4, code), Err(JoinRejection::Busy));
     assert_eq!(world.status().over, None);
     world.now += SESSION_LIFETIME;
-    assert_eq!(world.try_code(4, code), Err(Refusal::None));
+    assert_eq!(world.try_code(4, code), Err(JoinRejection::None));
     assert_eq!(world.status().over, Some(EndReason::Guessed));
 }
 
@@ -112,7 +112,7 @@ fn a_guess_that_is_never_proved_counts_as_one() {
 fn a_right_code_gives_no_try_away_and_wrong_ones_before_it_stay_counted() {
     let mut world = World::with(5);
     let (code, wrong) = (world.code, world.wrong());
-    assert_eq!(world.try_code(1, wrong), Err(Refusal::OtherCode { tries_left: 2 }));
+    assert_eq!(world.try_code(1, wrong), Err(JoinRejection::OtherCode { tries_left: 2 }));
     for n in 10..13 {
         assert_eq!(world.try_code(n, code), Ok(token()));
     }
@@ -124,13 +124,13 @@ fn messages_that_are_replayed_or_taken_over_by_another_node_bring_nothing() {
     let mut world = World::with(5);
     let code = world.code;
     let attempt = world.begin(1, code).unwrap();
-    assert_eq!(world.prove(4, &attempt), Err(Refusal::NoSession), "another node has no part in it");
+    assert_eq!(world.prove(4, &attempt), Err(JoinRejection::NoSession), "another node has no part in it");
     assert_eq!(world.prove(1, &attempt), Ok(token()));
-    assert_eq!(world.prove(1, &attempt), Err(Refusal::NoSession), "a session is over once it was used");
+    assert_eq!(world.prove(1, &attempt), Err(JoinRejection::NoSession), "a session is over once it was used");
     // The hello of one exchange in another: the answer differs, and the old proof fits nowhere.
     let again = world.begin(1, code).unwrap();
     let stale = world.invitations.prove(world.now, joiner(1), again.session, &attempt.keys.proof());
-    assert_eq!(stale, Err(Refusal::OtherCode { tries_left: 2 }));
+    assert_eq!(stale, Err(JoinRejection::OtherCode { tries_left: 2 }));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_code_of_another_cluster_or_for_another_member_is_a_wrong_one() {
         let began = world.invitations.begin(world.now, &self::ends(1), 42, session, &hello).unwrap();
         let keys = joining.finish(&session, &began.hello).unwrap();
         let proved = world.invitations.prove(world.now, joiner(1), session, &keys.proof());
-        assert!(matches!(proved, Err(Refusal::OtherCode { .. })), "{proved:?}");
+        assert!(matches!(proved, Err(JoinRejection::OtherCode { .. })), "{proved:?}");
     }
 }
 
@@ -151,7 +151,7 @@ fn an_invitation_ends_with_its_time_and_makes_room_for_others() {
     let mut world = World::with(1);
     let code = world.code;
     world.now += LIFETIME;
-    assert_eq!(world.try_code(1, code), Err(Refusal::None));
+    assert_eq!(world.try_code(1, code), Err(JoinRejection::None));
     assert_eq!(world.status().over, Some(EndReason::Expired));
     let offer = || Offer { token: token(), uses: 1 };
     let mut numbers = BTreeSet::new();
@@ -159,7 +159,7 @@ fn an_invitation_ends_with_its_time_and_makes_room_for_others() {
         numbers.insert(world.invitations.open(world.now, offer(), LIFETIME, [42; 5]).unwrap().number());
     }
     assert_eq!(numbers.len(), MAX_INVITATIONS, "no two have the same number");
-    assert_eq!(world.invitations.open(world.now, offer(), LIFETIME, [42; 5]).unwrap_err(), Refusal::Busy);
+    assert_eq!(world.invitations.open(world.now, offer(), LIFETIME, [42; 5]).unwrap_err(), JoinRejection::Busy);
 }
 
 proptest! {
