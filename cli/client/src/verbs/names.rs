@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use skein_history::report::{About, List, Trashed};
+use skein_history::report::{List, ObjectRef, Trashed};
 use skein_status::Status;
 
 use super::{history, status};
@@ -52,7 +52,7 @@ pub(super) async fn object(client: &Client, namespace: &str, typed: &str) -> Res
     })
 }
 
-fn deleted(trash: impl IntoIterator<Item = About>, name: &str) -> Vec<String> {
+fn deleted(trash: impl IntoIterator<Item = ObjectRef>, name: &str) -> Vec<String> {
     let named = trash.into_iter().filter(|about| about.name == name && skein_status::is_workload(&about.kind));
     // The trash may have several incarnations of one name.
     let found: BTreeSet<String> = named.map(|about| format!("{}/{name}", about.kind.to_lowercase())).collect();
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_deleted_workload_is_found_beside_its_service_and_never_guessed() {
-        let item = |kind: &str| About { kind: kind.into(), namespace: "shop".into(), name: "web".into() };
+        let item = |kind: &str| ObjectRef { kind: kind.into(), namespace: "shop".into(), name: "web".into() };
         let found = deleted(["Service", "Deployment", "Deployment"].map(item), "web");
         assert_eq!(only(found, "web"), Ok(Some("deployment/web".to_owned())));
         let several = Failure::usage("several things are called web").next("name one: deployment/web, job/web");

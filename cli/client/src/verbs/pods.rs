@@ -90,7 +90,7 @@ fn failing_init_container(pod: &Value) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use skein_status::{About, State};
+    use skein_status::{ObjectRef, State};
 
     use super::*;
 
@@ -111,10 +111,10 @@ mod tests {
             word: String::new(),
             restarts: 0,
         };
-        let about = About { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: String::new() };
+        let object = ObjectRef { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: String::new() };
         Workload {
             project: None,
-            about,
+            about: object,
             ready: 0,
             wanted: 0,
             state: State::Ok,

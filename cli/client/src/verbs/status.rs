@@ -161,7 +161,7 @@ fn row(workload: Workload) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use skein_status::About;
+    use skein_status::ObjectRef;
 
     use super::*;
 
@@ -175,9 +175,17 @@ mod tests {
             restarts: 0,
         };
         let (pods, word) = (vec![pod("h2", State::Gone), pod("h1", State::Ok)], "ready".to_owned());
-        let about = About::default();
-        let workload =
-            Workload { about, ready: 1, wanted: 1, state: State::Ok, word, image: String::new(), pods, project: None };
+        let object = ObjectRef::default();
+        let workload = Workload {
+            about: object,
+            ready: 1,
+            wanted: 1,
+            state: State::Ok,
+            word,
+            image: String::new(),
+            pods,
+            project: None,
+        };
         assert_eq!(row(workload)[5], "h1,h2(unreachable)");
     }
 }

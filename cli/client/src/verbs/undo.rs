@@ -186,7 +186,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use skein_history::report::{About, Item};
+    use skein_history::report::{Item, ObjectRef};
 
     use super::*;
 
@@ -199,7 +199,7 @@ mod tests {
         };
         let step = Change {
             action: "changed".to_owned(),
-            about: About { kind: "Deployment".to_owned(), namespace: "blog".to_owned(), name: "db".to_owned() },
+            about: ObjectRef { kind: "Deployment".to_owned(), namespace: "blog".to_owned(), name: "db".to_owned() },
             fields: vec![annotation("compose.skein.dev/hash"), annotation("image.compose.skein.dev/db")],
         };
         let undone = json!({

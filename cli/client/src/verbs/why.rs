@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use skein_status::{About, Status, Trouble, Workload};
+use skein_status::{ObjectRef, Status, Trouble, Workload};
 use skein_wire::ended::Which;
 
 use super::{ended, status};
@@ -58,8 +58,8 @@ struct Object {
 }
 
 impl Object {
-    fn of(about: &About) -> Self {
-        Object { namespace: about.namespace.clone(), name: format!("{}/{}", about.kind.to_lowercase(), about.name) }
+    fn of(object: &ObjectRef) -> Self {
+        Object { namespace: object.namespace.clone(), name: format!("{}/{}", object.kind.to_lowercase(), object.name) }
     }
 
     fn path(&self, to: Option<&str>) -> String {

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::words::{list, text};
-use super::{About, Level, Machine, StatusInputs, Trouble};
+use super::{Level, Machine, ObjectRef, StatusInputs, Trouble};
 
 /// An account whose conditional writes need a majority.
 #[derive(Debug, Clone)]
 pub struct StrictAccount {
     /// Which.
-    pub about: About,
+    pub about: ObjectRef,
     /// Whether its reads do too.
     pub has_strict_reads: bool,
 }

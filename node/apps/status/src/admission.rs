@@ -10,7 +10,7 @@ use super::{Level, StatusInputs, Trouble};
 #[derive(Debug, Clone)]
 pub struct Unadmitted {
     /// Which.
-    pub about: super::About,
+    pub about: super::ObjectRef,
     /// Why it would be refused now; `None`: nothing is known against it.
     pub refusal: Option<String>,
     /// Whether it makes no pods, since its template came of a merge.

@@ -1,7 +1,7 @@
 //! Custom objects that clients cannot read. Each kind is one trouble, since it may have thousands.
 
 use super::words::count;
-use super::{About, Level, StatusInputs, Trouble};
+use super::{Level, ObjectRef, StatusInputs, Trouble};
 
 pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
     let dormant = inputs.dormant.iter().map(|(kind, number)| of_dormant(kind, *number));
@@ -22,7 +22,7 @@ fn of_dormant(kind: &str, number: usize) -> Trouble {
     }
 }
 
-fn of_missing(first: &About, number: usize, machine: &str) -> Trouble {
+fn of_missing(first: &ObjectRef, number: usize, machine: &str) -> Trouble {
     let kind = &first.kind;
     Trouble {
         id: format!("missing {kind}"),
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn objects_that_cannot_be_read_are_one_trouble_for_each_kind() {
-        let first = About {
+        let first = ObjectRef {
             kind: "Gadget.example.com".into(),
             namespace: "shop".into(),
             name: "a".into(),

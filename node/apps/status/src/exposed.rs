@@ -3,7 +3,7 @@
 use skein_values::json::elements;
 
 use super::words::{list, text};
-use super::{About, Checkup, Level, StatusInputs, Trouble};
+use super::{Checkup, Level, ObjectRef, StatusInputs, Trouble};
 
 pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
     let exposed = inputs.checkups.iter().filter(|(_, checkup)| checkup.is_exposed);
@@ -14,9 +14,9 @@ pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
 /// `None` also if the reader may see none of those Ingresses.
 fn visited(inputs: &StatusInputs, machine: &str, checkup: &Checkup) -> Option<Trouble> {
     let is_visited =
-        |about: &&About| checkup.visited_ingresses.contains(&format!("{}/{}", about.namespace, about.name));
+        |object: &&ObjectRef| checkup.visited_ingresses.contains(&format!("{}/{}", object.namespace, object.name));
     let titles: Vec<String> =
-        inputs.of_kind("Ingress").map(|(about, _)| about).filter(is_visited).map(About::title).collect();
+        inputs.of_kind("Ingress").map(|(object, _)| object).filter(is_visited).map(ObjectRef::title).collect();
     let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
     (!titles.is_empty()).then(|| Trouble {
         id: format!("visited {machine}"),

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::words::list;
-use super::{About, Level, StatusInputs, Trouble};
+use super::{Level, ObjectRef, StatusInputs, Trouble};
 
 /// How long a deletion may wait before it is a trouble, in milliseconds.
 const PATIENCE_MS: u64 = 60_000;
@@ -21,7 +21,7 @@ const OWN: [(&str, &str); 6] = [
 #[derive(Debug, Clone)]
 pub struct Held {
     /// The object. Its path is needed only for the status.
-    pub about: About,
+    pub about: ObjectRef,
     /// Its `deletionTimestamp`, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// Its finalizers.
@@ -82,8 +82,10 @@ mod tests {
     use crate::Status;
 
     fn after(waited_ms: u64, finalizers: &[&str]) -> Vec<Trouble> {
-        let about = About { kind: "ConfigMap".into(), namespace: "shop".into(), name: "a".into(), path: String::new() };
-        let held = Held { about, since_ms: 5, finalizers: finalizers.iter().map(|name| (*name).to_owned()).collect() };
+        let object =
+            ObjectRef { kind: "ConfigMap".into(), namespace: "shop".into(), name: "a".into(), path: String::new() };
+        let held =
+            Held { about: object, since_ms: 5, finalizers: finalizers.iter().map(|name| (*name).to_owned()).collect() };
         let troubles =
             Status::of(StatusInputs { now_ms: 5 + waited_ms, held: vec![held], ..StatusInputs::default() }).troubles;
         troubles.into_iter().filter(|trouble| trouble.about.is_some()).collect()

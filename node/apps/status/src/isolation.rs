@@ -40,7 +40,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{About, Status};
+    use crate::{ObjectRef, Status};
 
     #[test]
     fn a_workload_without_its_user_namespace_is_named_once() {
@@ -53,11 +53,11 @@ mod tests {
             ("Pod", "owned", json!({"metadata": {"ownerReferences": [{"kind": "Job"}]}, "spec": {"hostUsers": false}})),
             ("Pod", "ended", json!({"spec": {"hostUsers": false}, "status": {"phase": "Succeeded"}})),
         ];
-        let about = |kind: &str, name: &str| About {
+        let about = |kind: &str, name: &str| ObjectRef {
             kind: kind.into(),
             name: name.into(),
             path: name.into(),
-            ..About::default()
+            ..ObjectRef::default()
         };
         let objects = objects.map(|(kind, name, object)| (about(kind, name), std::sync::Arc::new(object))).into();
         let troubles = Status::of(StatusInputs { objects, ..StatusInputs::default() }).troubles;

@@ -60,9 +60,9 @@ pub use self::workloads::is_workload;
 /// The most troubles in an answer; the headline counts all. Those of machines come first, since they cause others, then the worst.
 pub const MAX_TROUBLES: usize = 100;
 
-/// An object.
+/// A reference to an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct ObjectRef {
     /// Its kind, such as `Deployment`.
     pub kind: String,
     /// Its namespace; empty if it has none.
@@ -104,15 +104,15 @@ pub struct StatusInputs {
     /// The nodes.
     pub nodes: Vec<Arc<Value>>,
     /// The pods, workloads, claims, Services and webhooks that the user may list, and those of the Ingresses that skein serves.
-    pub objects: Vec<(About, Arc<Value>)>,
+    pub objects: Vec<(ObjectRef, Arc<Value>)>,
     /// Fields in conflict.
     pub merges: Vec<Merge>,
     /// For each custom kind with objects that no definition serves: the name of the definition that would, and their number.
     pub dormant: Vec<(String, usize)>,
     /// For each custom kind with objects whose content has not arrived: the first, and their number.
-    pub missing: Vec<(About, usize)>,
+    pub missing: Vec<(ObjectRef, usize)>,
     /// What is wrong with Ingresses on every machine alike.
-    pub ingress_problems: Vec<(About, IngressProblem)>,
+    pub ingress_problems: Vec<(ObjectRef, IngressProblem)>,
     /// What helps each replicated claim that is lost or has a problem, by namespace and name.
     pub remedies: BTreeMap<(String, String), Remedy>,
     /// Why each claim has got no snapshot before a recent update, by its namespace and name.
@@ -124,7 +124,7 @@ pub struct StatusInputs {
     /// The findings of the reachable machines, by name. One of an earlier release has none.
     pub checkups: BTreeMap<String, Checkup>,
     /// The events that say that a controller's write was refused, each with the object concerned.
-    pub refused_writes: Vec<(About, Arc<Value>)>,
+    pub refused_writes: Vec<(ObjectRef, Arc<Value>)>,
     /// `None`: there are no backups, or the user may not know of them.
     pub backups: Option<Backups>,
     /// The targets of notifications that keep failing, if the user may know of them.
@@ -146,7 +146,7 @@ pub struct StatusInputs {
 }
 
 impl StatusInputs {
-    fn of_kind(&self, kind: &'static str) -> impl Iterator<Item = (&About, &Value)> {
+    fn of_kind(&self, kind: &'static str) -> impl Iterator<Item = (&ObjectRef, &Value)> {
         self.objects.iter().filter(move |(about, _)| about.kind == kind).map(|(about, object)| (about, &**object))
     }
 }
@@ -225,7 +225,7 @@ pub struct Machine {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// Its claim.
-    pub about: About,
+    pub about: ObjectRef,
     /// How full it is.
     pub fill: Fill,
 }
@@ -234,7 +234,7 @@ pub struct Volume {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     /// Which.
-    pub about: About,
+    pub about: ObjectRef,
     /// How many pods are ready; of a Job, have succeeded.
     pub ready: u64,
     /// How many should be.
@@ -275,7 +275,7 @@ pub struct Trouble {
     /// How bad it is.
     pub level: Level,
     /// The object, if it is about one.
-    pub about: Option<About>,
+    pub about: Option<ObjectRef>,
     /// The pod that shows it.
     pub pod: Option<String>,
     /// What is wrong.

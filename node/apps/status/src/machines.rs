@@ -6,7 +6,7 @@ use serde_json::Value;
 use skein_values::time::{age, human_duration};
 
 use super::words::{condition, list, sentence, text};
-use super::{About, Level, Machine, SecondFolder, StatusInputs, Trouble};
+use super::{Level, Machine, ObjectRef, SecondFolder, StatusInputs, Trouble};
 
 pub(super) fn of(inputs: &StatusInputs) -> Vec<Machine> {
     let mut pods: BTreeMap<&str, usize> = BTreeMap::new();
@@ -96,9 +96,9 @@ fn images(inputs: &StatusInputs) -> Vec<Trouble> {
     faults.into_iter().map(trouble).collect()
 }
 
-pub(super) fn about(machine: &Machine) -> About {
+pub(super) fn about(machine: &Machine) -> ObjectRef {
     let name = machine.name.clone();
-    About { kind: "Node".to_owned(), namespace: String::new(), path: format!("/api/v1/nodes/{name}"), name }
+    ObjectRef { kind: "Node".to_owned(), namespace: String::new(), path: format!("/api/v1/nodes/{name}"), name }
 }
 
 fn clock(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {

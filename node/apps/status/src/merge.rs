@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::About;
+use super::ObjectRef;
 
 /// A field in conflict.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -11,7 +11,7 @@ pub struct Merge {
     /// The id of its trouble.
     pub id: String,
     /// The object.
-    pub about: About,
+    pub about: ObjectRef,
     /// The field's path, such as `spec.replicas`.
     pub field: String,
     /// Its values, the one in force first.

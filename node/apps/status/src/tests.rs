@@ -13,14 +13,14 @@ fn node(name: &str, ready: &str) -> Arc<Value> {
     Arc::new(json!({"metadata": {"name": name}, "status": {"conditions": [ready]}}))
 }
 
-fn object(kind: &str, name: &str, owner: Option<(&str, &str)>, mut value: Value) -> (About, Arc<Value>) {
+fn object(kind: &str, name: &str, owner: Option<(&str, &str)>, mut value: Value) -> (ObjectRef, Arc<Value>) {
     value["metadata"]["name"] = name.into();
     value["metadata"]["ownerReferences"] =
         owner.iter().map(|(kind, name)| json!({"kind": kind, "name": name, "controller": true})).collect();
-    (About { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: name.into() }, Arc::new(value))
+    (ObjectRef { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: name.into() }, Arc::new(value))
 }
 
-fn pod(name: &str, owner: (&str, &str), status: &Value) -> (About, Arc<Value>) {
+fn pod(name: &str, owner: (&str, &str), status: &Value) -> (ObjectRef, Arc<Value>) {
     let spec = json!({"nodeName": "a", "containers": [{"name": "app", "readinessProbe": {}}]});
     object("Pod", name, Some(owner), json!({"spec": spec, "status": status}))
 }
@@ -266,8 +266,8 @@ fn troubles_are_bounded_and_all_are_counted() {
 
 #[test]
 fn a_name_stays_one_word_of_a_command() {
-    let about = About { kind: "Role".into(), name: "a'; b".into(), ..About::default() };
-    assert_eq!(about.why(), r"skein why 'role/a'\''; b'");
+    let object = ObjectRef { kind: "Role".into(), name: "a'; b".into(), ..ObjectRef::default() };
+    assert_eq!(object.why(), r"skein why 'role/a'\''; b'");
 }
 
 #[test]

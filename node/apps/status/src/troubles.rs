@@ -9,7 +9,7 @@ use skein_values::time::parse_rfc3339;
 use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
 
 use super::words::{condition, list, sentence, text, volumes_called};
-use super::{About, Fill, Level, Merge, StatusInputs, Trouble, Volume};
+use super::{Fill, Level, Merge, ObjectRef, StatusInputs, Trouble, Volume};
 
 /// For how long a refused write is a trouble, in milliseconds. A controller that still wants it tries again sooner.
 const REFUSAL_MEMORY_MS: u64 = 120_000;
@@ -40,7 +40,7 @@ pub(super) fn of_others(inputs: &StatusInputs, volumes: &[Volume]) -> Vec<Troubl
     troubles
 }
 
-fn remedy(inputs: &StatusInputs, claim: &About) -> Option<Remedy> {
+fn remedy(inputs: &StatusInputs, claim: &ObjectRef) -> Option<Remedy> {
     inputs.remedies.get(&(claim.namespace.clone(), claim.name.clone())).copied()
 }
 
@@ -61,62 +61,62 @@ pub(super) fn single_copies(inputs: &StatusInputs) -> String {
     format!(" Until a second machine joins, there is one copy of {}.", volumes_called(&names))
 }
 
-fn of_claim(inputs: &StatusInputs, about: &About, claim: &Value) -> Option<Trouble> {
+fn of_claim(inputs: &StatusInputs, object: &ObjectRef, claim: &Value) -> Option<Trouble> {
     let (replicated, lost) = (condition(claim, "Replicated"), condition(claim, "Lost"));
     let plain = match claim["status"]["phase"] == "Lost" {
-        true => about.trouble(Level::Error, "is lost"),
+        true => object.trouble(Level::Error, "is lost"),
         false if replicated["status"] == "False" && !has_one_member(inputs) => {
-            about.trouble(Level::Warning, "has too few copies")
+            object.trouble(Level::Warning, "has too few copies")
         }
         false => return None,
     };
-    let id = format!("claim {}", about.path);
+    let id = format!("claim {}", object.path);
     if plain.level == Level::Error && lost.is_object() {
         let advice = "Its pods wait until the data is back or restored. Only if it is gone for good, give it up.";
         let detail = sentence(text(&lost["message"]));
-        let command = match remedy(inputs, about) {
+        let command = match remedy(inputs, object) {
             // A replicated volume cannot be given up in place.
-            Some(Remedy::Delete) => about.command("kubectl delete pvc", &about.name),
-            _ => format!("skein volume abandon {}/{}", about.namespace, about.name),
+            Some(Remedy::Delete) => object.command("kubectl delete pvc", &object.name),
+            _ => format!("skein volume abandon {}/{}", object.namespace, object.name),
         };
         return Some(Trouble { id, detail, advice: advice.to_owned(), command, ..plain });
     }
-    let command = about.command("skein why", &format!("pvc/{}", about.name));
+    let command = object.command("skein why", &format!("pvc/{}", object.name));
     Some(Trouble { id, detail: sentence(text(&replicated["message"])), command, ..plain })
 }
 
 /// What the nodes of a replicated claim report to be wrong with it.
-fn of_problem(inputs: &StatusInputs, about: &About, claim: &Value) -> Option<Trouble> {
+fn of_problem(inputs: &StatusInputs, object: &ObjectRef, claim: &Value) -> Option<Trouble> {
     let healthy = Some(condition(claim, HEALTHY_CONDITION)).filter(|healthy| healthy["status"] == "False")?;
     let message = text(&healthy["message"]);
-    let repair = |verb: &str| format!("skein volume {verb} {}/{}", about.namespace, about.name);
-    let command = match remedy(inputs, about) {
+    let repair = |verb: &str| format!("skein volume {verb} {}/{}", object.namespace, object.name);
+    let command = match remedy(inputs, object) {
         Some(Remedy::Salvage) => repair("salvage"),
         Some(Remedy::Release) => repair("salvage --release"),
         Some(Remedy::Check) => repair("check"),
-        _ => about.command("skein why", &format!("pvc/{}", about.name)),
+        _ => object.command("skein why", &format!("pvc/{}", object.name)),
     };
-    let plain = if remedy(inputs, about) == Some(Remedy::ReachCopy) {
-        about.trouble(Level::Warning, "has a copy that falls behind")
+    let plain = if remedy(inputs, object) == Some(Remedy::ReachCopy) {
+        object.trouble(Level::Warning, "has a copy that falls behind")
     } else {
-        about.trouble(Level::Error, "does not work as it should")
+        object.trouble(Level::Error, "does not work as it should")
     };
-    Some(Trouble { id: format!("problem {}", about.path), detail: format!("On {message}."), command, ..plain })
+    Some(Trouble { id: format!("problem {}", object.path), detail: format!("On {message}."), command, ..plain })
 }
 
-fn of_snapshot(inputs: &StatusInputs, about: &About) -> Option<Trouble> {
-    let why = inputs.failed_snapshots.get(&(about.namespace.clone(), about.name.clone()))?;
+fn of_snapshot(inputs: &StatusInputs, object: &ObjectRef) -> Option<Trouble> {
+    let why = inputs.failed_snapshots.get(&(object.namespace.clone(), object.name.clone()))?;
     Some(Trouble {
-        id: format!("snapshot {}", about.path),
+        id: format!("snapshot {}", object.path),
         detail: sentence(why),
         advice:
             "No undo can bring back its data from before. This is shown for a day, or until you turn its snapshots off."
                 .to_owned(),
         command: format!(
             "{} {SNAPSHOT_LIMIT_ANNOTATION}=0",
-            about.command("kubectl annotate --overwrite pvc", &about.name)
+            object.command("kubectl annotate --overwrite pvc", &object.name)
         ),
-        ..about.trouble(Level::Warning, "got no snapshot before its last update")
+        ..object.trouble(Level::Warning, "got no snapshot before its last update")
     })
 }
 
@@ -164,7 +164,7 @@ fn of_deletions(inputs: &StatusInputs) -> Vec<Trouble> {
 
 /// One for each object, with the latest message.
 fn of_refusals(inputs: &StatusInputs) -> Vec<Trouble> {
-    let mut latest: BTreeMap<&str, (u64, &About, &str)> = BTreeMap::new();
+    let mut latest: BTreeMap<&str, (u64, &ObjectRef, &str)> = BTreeMap::new();
     for (about, event) in &inputs.refused_writes {
         let Some(at_ms) = parse_rfc3339(text(&event["lastTimestamp"])) else { continue };
         let is_latest = latest.get(about.path.as_str()).is_none_or(|(known_ms, ..)| *known_ms < at_ms);
@@ -172,7 +172,7 @@ fn of_refusals(inputs: &StatusInputs) -> Vec<Trouble> {
             latest.insert(about.path.as_str(), (at_ms, about, text(&event["message"])));
         }
     }
-    let trouble = |(_, about, message): (u64, &About, &str)| Trouble {
+    let trouble = |(_, about, message): (u64, &ObjectRef, &str)| Trouble {
         id: format!("refused {}", about.path),
         detail: sentence(message),
         advice: "skein tries again, and this passes two minutes after the last refusal.".to_owned(),

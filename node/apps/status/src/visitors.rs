@@ -11,7 +11,7 @@ use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 
 use super::words::{condition, list, sentence, text};
-use super::{About, AddressState, DeadEnd, Level, StatusInputs, Trouble};
+use super::{AddressState, DeadEnd, Level, ObjectRef, StatusInputs, Trouble};
 
 /// For how long a new Service may select nothing, in milliseconds: its pods may be further down in the same file.
 const NEW_SERVICE_MS: u64 = 10_000;
@@ -25,7 +25,7 @@ type Labelled<'a> = BTreeMap<(&'a str, &'a str, &'a str), Vec<&'a Value>>;
 
 /// A Service that visitors come to.
 struct Exposed<'a> {
-    about: &'a About,
+    about: &'a ObjectRef,
     service: &'a Value,
     /// The Ingresses that lead to it, each with the port that it names.
     routes: Vec<(&'a str, &'a Value)>,
@@ -135,7 +135,7 @@ impl<'a> Exposed<'a> {
     }
 
     fn leads_nowhere(&self, inputs: &StatusInputs, labelled: &Labelled<'a>) -> Option<Trouble> {
-        let (about, service): (&'a About, &'a Value) = (self.about, self.service);
+        let (about, service): (&'a ObjectRef, &'a Value) = (self.about, self.service);
         let born_ms = parse_rfc3339(text(&service["metadata"]["creationTimestamp"]));
         if born_ms.is_some_and(|born_ms| inputs.now_ms < born_ms.saturating_add(NEW_SERVICE_MS)) {
             return None;
@@ -225,7 +225,7 @@ impl<'a> Exposed<'a> {
 /// What the proxy finds wrong with Ingresses, and the machines on which it lacks its ports.
 fn of_ingresses(inputs: &StatusInputs) -> Vec<Trouble> {
     // A problem's words may change while it lasts, so they are no part of the id.
-    let mut problems: BTreeMap<String, (&About, bool, Vec<String>)> = BTreeMap::new();
+    let mut problems: BTreeMap<String, (&ObjectRef, bool, Vec<String>)> = BTreeMap::new();
     for (about, problem) in &inputs.ingress_problems {
         let kind = if problem.is_withheld { "withheld" } else { problem.reason };
         let (.., sentences) = problems.entry(format!("ingress {} {kind}", about.path)).or_insert((
@@ -278,13 +278,13 @@ fn of_addresses(inputs: &StatusInputs) -> Vec<Trouble> {
     troubles
 }
 
-fn without_address(inputs: &StatusInputs, about: &About, view: &AddressState) -> Option<Trouble> {
+fn without_address(inputs: &StatusInputs, object: &ObjectRef, view: &AddressState) -> Option<Trouble> {
     let is_own = view.is_vacant && view.service.is_some();
     let (advice, command) = if is_own {
         (
             "With externalTrafficPolicy: Local, only a machine with a ready pod answers. Give such a Service an address of its own, or \
              the policy Cluster.",
-            about.command("kubectl edit service", &about.name),
+            object.command("kubectl edit service", &object.name),
         )
     } else {
         (
@@ -293,16 +293,16 @@ fn without_address(inputs: &StatusInputs, about: &About, view: &AddressState) ->
         )
     };
     let trouble = Trouble {
-        id: format!("address {}", about.path),
+        id: format!("address {}", object.path),
         detail: sentence(view.fault.as_deref()?),
         advice: advice.to_owned(),
         command,
-        ..about.trouble(Level::Error, "does not have its address")
+        ..object.trouble(Level::Error, "does not have its address")
     };
     Some(if is_own { trouble } else { for_reader(inputs, trouble) })
 }
 
-fn without_port(inputs: &StatusInputs, about: &About, closed: &Closed<'_>) -> Trouble {
+fn without_port(inputs: &StatusInputs, object: &ObjectRef, closed: &Closed<'_>) -> Trouble {
     let mut sentences = Vec::new();
     for ((port, why), machines) in closed {
         let machines = list(&machines.iter().copied().collect::<Vec<_>>());
@@ -316,11 +316,11 @@ fn without_port(inputs: &StatusInputs, about: &About, closed: &Closed<'_>) -> Tr
          with the ConfigMap skein-addresses in kube-system."
     };
     Trouble {
-        id: format!("port {}", about.path),
+        id: format!("port {}", object.path),
         detail: sentences.join(" "),
         advice: advice.to_owned(),
         command: "kubectl get services -A".to_owned(),
-        ..about.trouble(if is_everywhere { Level::Error } else { Level::Warning }, "does not have its port")
+        ..object.trouble(if is_everywhere { Level::Error } else { Level::Warning }, "does not have its port")
     }
 }
 
@@ -331,12 +331,12 @@ fn why_no_network(inputs: &StatusInputs) -> Option<&str> {
     conditions.all(|other| other["status"] == "True").then(|| text(&first["message"]))
 }
 
-fn without_network(about: &About, why: &str) -> Trouble {
+fn without_network(object: &ObjectRef, why: &str) -> Trouble {
     Trouble {
-        id: format!("network {}", about.path),
+        id: format!("network {}", object.path),
         detail: sentence(&format!("no machine has a pod network: {why}")),
         advice: "Mend the cause, and restart skein there.".to_owned(),
         command: "kubectl describe nodes".to_owned(),
-        ..about.trouble(Level::Error, "is not served")
+        ..object.trouble(Level::Error, "is not served")
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use skein_values::json::elements;
 
-use super::{About, Level, Trouble};
+use super::{Level, ObjectRef, Trouble};
 
 /// How many names a sentence lists before it counts the rest.
 const MAX_NAMES: usize = 4;
@@ -61,7 +61,7 @@ impl Trouble {
     }
 }
 
-impl About {
+impl ObjectRef {
     /// Its name, after its namespace unless that is the default.
     pub(super) fn title(&self) -> String {
         if self.is_in_default() { self.name.clone() } else { format!("{}/{}", self.namespace, self.name) }

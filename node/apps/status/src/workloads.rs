@@ -9,7 +9,7 @@ use skein_values::kind::RUNS_AT_ANNOTATION;
 
 use super::pod::{self, Health};
 use super::words::{condition, text};
-use super::{About, Level, Pod, State, StatusInputs, Trouble, Workload};
+use super::{Level, ObjectRef, Pod, State, StatusInputs, Trouble, Workload};
 
 const KINDS: [&str; 8] =
     ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "ReplicationController", "StatefulSet"];
@@ -25,7 +25,7 @@ type Key<'a> = (&'a str, &'a str, &'a str);
 
 /// A workload with its pods and, of a CronJob, its Jobs.
 struct Group<'a> {
-    about: &'a About,
+    about: &'a ObjectRef,
     object: &'a Value,
     pods: Vec<(Health, &'a Value)>,
     jobs: Vec<&'a Value>,
@@ -40,7 +40,7 @@ pub fn is_workload(kind: &str) -> bool {
 /// The workloads. Those that need somebody are added to `troubles`.
 pub(super) fn of(inputs: &StatusInputs, troubles: &mut Vec<Trouble>) -> Vec<Workload> {
     let all = inputs.objects.iter().filter(|(about, _)| is_workload(&about.kind));
-    let all: BTreeMap<Key<'_>, (&About, &Value)> =
+    let all: BTreeMap<Key<'_>, (&ObjectRef, &Value)> =
         all.map(|(about, object)| ((&*about.namespace, &*about.name, &*about.kind), (about, &**object))).collect();
     let owner = |key: &Key<'_>| {
         let mut owners = elements(&all.get(key)?.1["metadata"]["ownerReferences"]);

@@ -3,7 +3,7 @@
 use skein_core::node::Node;
 use skein_kube::resource;
 use skein_model::rendered::ApiRef;
-use skein_status::{About, Held};
+use skein_status::{Held, ObjectRef};
 use skein_values::json::elements;
 
 /// Nothing, unless the object is held. Of a namespace's content it names only kinds and finalizers, as its conditions do: whoever
@@ -13,8 +13,8 @@ pub(crate) fn explain(node: &Node, object: &ApiRef) -> Vec<String> {
     let Some(hold) = shown.held().get(object) else { return Vec::new() };
     let kind = resource::of_kind(&object.kind).map_or(object.kind.as_str(), |resource| resource.kind_name);
     let (namespace, name) = (object.namespace.to_string(), object.name.to_string());
-    let about = About { kind: kind.to_owned(), namespace, name, path: String::new() };
-    let mut lines = Held { about, since_ms: hold.since_ms, finalizers: hold.finalizers.clone() }.explain();
+    let object_ref = ObjectRef { kind: kind.to_owned(), namespace, name, path: String::new() };
+    let mut lines = Held { about: object_ref, since_ms: hold.since_ms, finalizers: hold.finalizers.clone() }.explain();
     if let Some(namespace) = shown.get(object).filter(|_| object.kind == resource::NAMESPACES.kind()) {
         let remaining = elements(&namespace.value["status"]["conditions"]).filter(|it| it["status"] == "True");
         let remaining: Vec<String> = remaining.filter_map(|it| Some(format!("{}.", it["message"].as_str()?))).collect();

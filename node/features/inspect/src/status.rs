@@ -25,7 +25,7 @@ use skein_model::consistency::Consistency;
 use skein_model::custom::{DEFINITION_KIND, is_custom};
 use skein_netplan::service::{ServiceSpec, ServiceType};
 use skein_status::drill::{self, Forecast};
-use skein_status::{self as status, About, Held, Leader, Merge, StatusInputs, StrictAccount, Unadmitted};
+use skein_status::{self as status, Held, Leader, Merge, ObjectRef, StatusInputs, StrictAccount, Unadmitted};
 use skein_users::space::Owner;
 use skein_values::image::namespace_of;
 
@@ -48,7 +48,7 @@ const LISTED: [&Resource; 13] = [
 ];
 
 /// The object, if it is visible.
-fn see(rights: &mut Rights<'_>, object: &ApiRef) -> Option<About> {
+fn see(rights: &mut Rights<'_>, object: &ApiRef) -> Option<ObjectRef> {
     let resource = resource::of_kind(&object.kind).filter(|resource| rights.may_list(resource, &object.namespace))?;
     Some(about(resource, &object.namespace, &object.name))
 }
@@ -86,7 +86,7 @@ fn may_list_custom(rights: &Rights<'_>, kind: &Kind, namespace: &str) -> bool {
 }
 
 /// The custom object or definition, if it is served and visible.
-fn see_custom(rights: &Rights<'_>, catalog: &Catalog, object: &ApiRef) -> Option<About> {
+fn see_custom(rights: &Rights<'_>, catalog: &Catalog, object: &ApiRef) -> Option<ObjectRef> {
     let definition = definition_of(catalog, &object.kind)?;
     may_list_custom(rights, &object.kind, &object.namespace)
         .then(|| about_custom(&definition, &object.namespace, &object.name))
@@ -101,8 +101,9 @@ fn see_unadmitted(rights: &mut Rights<'_>, all: Vec<stored::Unadmitted>) -> Vec<
 
 fn see_held(rights: &mut Rights<'_>, catalog: &Catalog, all: BTreeMap<ApiRef, Hold>) -> Vec<Held> {
     let shown = |(object, Hold { since_ms, finalizers }): (ApiRef, Hold)| {
-        let about = if is_custom(&object.kind) { see_custom(rights, catalog, &object) } else { see(rights, &object) };
-        Some(Held { about: about?, since_ms, finalizers })
+        let object_ref =
+            if is_custom(&object.kind) { see_custom(rights, catalog, &object) } else { see(rights, &object) };
+        Some(Held { about: object_ref?, since_ms, finalizers })
     };
     all.into_iter().filter_map(shown).collect()
 }
@@ -123,11 +124,11 @@ fn definition_of(catalog: &Catalog, kind: &Kind) -> Option<Arc<Definition>> {
 }
 
 /// Its kind has the group, so that nobody takes a custom `Service` for the built-in one.
-fn about_custom(definition: &Definition, namespace: &str, name: &str) -> About {
+fn about_custom(definition: &Definition, namespace: &str, name: &str) -> ObjectRef {
     let Definition { group, names, versions, .. } = definition;
     let version = versions.iter().find(|version| version.served).unwrap_or(&versions[0]);
     let path = path_of(&format!("/apis/{group}/{}", version.name), &names.plural, namespace, name);
-    About { kind: format!("{}.{group}", names.kind), namespace: namespace.to_owned(), name: name.to_owned(), path }
+    ObjectRef { kind: format!("{}.{group}", names.kind), namespace: namespace.to_owned(), name: name.to_owned(), path }
 }
 
 fn path_of(base: &str, plural: &str, namespace: &str, name: &str) -> String {
@@ -135,10 +136,10 @@ fn path_of(base: &str, plural: &str, namespace: &str, name: &str) -> String {
     format!("{base}{place}/{plural}/{}", skein_values::url::encode(name))
 }
 
-fn about(resource: &Resource, namespace: &str, name: &str) -> About {
+fn about(resource: &Resource, namespace: &str, name: &str) -> ObjectRef {
     let root = if resource.group.is_empty() { "/api" } else { "/apis" };
     let path = path_of(&format!("{root}/{}", resource.api_version()), resource.plural, namespace, name);
-    About { kind: resource.kind_name.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), path }
+    ObjectRef { kind: resource.kind_name.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), path }
 }
 
 /// Answers whoever may list pods in some namespace. That shows machines' names and addresses anyway, so all machines are shown.
@@ -331,7 +332,7 @@ async fn add_unserved(
     }
     let objects = backend.list(kind.clone(), None).await?;
     let mut visible: BTreeMap<&str, bool> = BTreeMap::new();
-    let (mut dormant, mut missing) = (0, None::<(About, usize)>);
+    let (mut dormant, mut missing) = (0, None::<(ObjectRef, usize)>);
     for object in &objects {
         let [namespace, name] = name_in(&object.value["metadata"]);
         if !*visible.entry(namespace).or_insert_with(|| may_list_custom(rights, kind, namespace)) {
@@ -362,11 +363,11 @@ async fn add_refused_writes(
         let is_one = event.key.is_none() && value["reason"] == "WriteRefused" && value["type"] == "Warning";
         if is_one && rights.may_list(&EVENTS, own_namespace) {
             let [namespace, name] = name_in(&value["involvedObject"]);
-            let about = match value["involvedObject"]["kind"].as_str().and_then(resource::called) {
+            let object = match value["involvedObject"]["kind"].as_str().and_then(resource::called) {
                 Some(resource) => about(resource, if resource.namespaced { namespace } else { "" }, name),
                 None => about(&EVENTS, own_namespace, own_name),
             };
-            inputs.refused_writes.push((about, event.value.load()));
+            inputs.refused_writes.push((object, event.value.load()));
         }
     }
     Ok(())

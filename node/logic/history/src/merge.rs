@@ -11,7 +11,7 @@ use skein_model::session::id_of;
 
 use crate::object::{Object, Write, is_element, is_same};
 use crate::operation::Operation;
-use crate::report::{About, Item, Rights, is_listed, show};
+use crate::report::{Item, ObjectRef, Rights, is_listed, show};
 use crate::{Cut, History};
 
 /// How long after a cut's end an event still belongs to it, in milliseconds.
@@ -49,7 +49,7 @@ pub struct Side {
 pub struct Conflict {
     /// The object.
     #[serde(flatten)]
-    pub about: About,
+    pub about: ObjectRef,
     /// The field.
     pub path: String,
     /// Each side's last value.
@@ -74,7 +74,7 @@ pub struct Value {
 pub struct LostEdit {
     /// The object.
     #[serde(flatten)]
-    pub about: About,
+    pub about: ObjectRef,
     /// Who edited it.
     pub user: String,
     /// At which machine.

@@ -34,9 +34,9 @@ pub struct List<T> {
     pub warnings: Vec<String>,
 }
 
-/// Names an object.
+/// A reference to an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct ObjectRef {
     /// Its kind.
     pub kind: String,
     /// Empty if it has none.
@@ -45,13 +45,13 @@ pub struct About {
     pub name: String,
 }
 
-impl From<&Name> for About {
+impl From<&Name> for ObjectRef {
     fn from(name: &Name) -> Self {
-        About { kind: name.short_kind().to_owned(), namespace: name.namespace.clone(), name: name.name.clone() }
+        ObjectRef { kind: name.short_kind().to_owned(), namespace: name.namespace.clone(), name: name.name.clone() }
     }
 }
 
-impl std::fmt::Display for About {
+impl std::fmt::Display for ObjectRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let slash = if self.namespace.is_empty() { "" } else { "/" };
         write!(f, "{} {}{slash}{}", self.kind, self.namespace, self.name)
@@ -76,7 +76,7 @@ pub struct Change {
     pub action: String,
     /// The object.
     #[serde(flatten)]
-    pub about: About,
+    pub about: ObjectRef,
     /// Its fields, if they were asked for.
     pub fields: Vec<Field>,
 }
@@ -136,7 +136,7 @@ pub struct Blame {
 pub struct Trashed {
     /// The object.
     #[serde(flatten)]
-    pub about: About,
+    pub about: ObjectRef,
     /// Its uid.
     #[serde(default)]
     pub uid: String,
@@ -217,7 +217,7 @@ pub struct Undone {
     pub snapshots: Vec<EarlierData>,
     /// The pods that it restarts, since a claim of theirs gets other data.
     #[serde(default)]
-    pub restarts: Vec<About>,
+    pub restarts: Vec<ObjectRef>,
     /// What was written, and not seen to take effect.
     #[serde(default)]
     pub pending: Vec<String>,
@@ -232,7 +232,7 @@ pub struct Undone {
 pub struct EarlierData {
     /// The claim.
     #[serde(flatten)]
-    pub about: About,
+    pub about: ObjectRef,
     /// When it was taken, in Unix milliseconds.
     pub taken_ms: u64,
     /// The room that it takes.
@@ -247,7 +247,7 @@ pub struct EarlierData {
 pub struct EndedVolume {
     /// The claim.
     #[serde(flatten)]
-    pub about: About,
+    pub about: ObjectRef,
     /// Its uid.
     pub uid: String,
     /// The room that its data takes; `None` if it has none, or that could not be measured.
@@ -352,7 +352,7 @@ fn of_images(change: &Change) -> Option<String> {
     struct Tag {
         name: String,
     }
-    let About { kind, namespace, name } = &change.about;
+    let ObjectRef { kind, namespace, name } = &change.about;
     if kind != "ConfigMap" || ((namespace != SYSTEM_NAMESPACE || name != IMAGE_TAGS) && name != OWN_TAGS) {
         return None;
     }

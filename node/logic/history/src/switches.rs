@@ -51,13 +51,13 @@ fn is_same_job(one: &Change, other: &Change) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::About;
+    use crate::report::ObjectRef;
 
     fn change(action: &str, kind: &str, path: &str, value: &str) -> Change {
-        let about = About { kind: kind.to_owned(), namespace: "blog".to_owned(), name: "web".to_owned() };
+        let object = ObjectRef { kind: kind.to_owned(), namespace: "blog".to_owned(), name: "web".to_owned() };
         let (from, to) =
             if action == "deleted" { (Some(value.to_owned()), None) } else { (None, Some(value.to_owned())) };
-        Change { action: action.to_owned(), about, fields: vec![Field { path: path.to_owned(), from, to }] }
+        Change { action: action.to_owned(), about: object, fields: vec![Field { path: path.to_owned(), from, to }] }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use crate::{About, Level, Status, StatusInputs, Trouble};
+use crate::{Level, ObjectRef, Status, StatusInputs, Trouble};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -98,8 +98,8 @@ fn each_side_of_a_partition_tells_and_the_heal_ends_each_trouble_once() {
 #[test]
 fn the_trouble_of_an_unreachable_machine_is_not_over() {
     let mut side = Side::new("h1");
-    let about = Some(About { kind: "Node".into(), name: "h2".into(), ..About::default() });
-    side.status.troubles = vec![Trouble { about, ..trouble("disk") }];
+    let object = Some(ObjectRef { kind: "Node".into(), name: "h2".into(), ..ObjectRef::default() });
+    side.status.troubles = vec![Trouble { about: object, ..trouble("disk") }];
     side.wait(100);
     side.lose("h2");
     assert_eq!(side.run(600, &[]), ["warning: h2 is unreachable.\n  Check its power and network."]);

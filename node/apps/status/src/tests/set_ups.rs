@@ -8,7 +8,7 @@ use skein_values::copies::Remedy;
 
 use super::NOW_MS;
 use crate::{
-    About, AddressState, Backups, Checkup, ClosedPort, DeadEnd, FailingTarget, Fill, Leader, Status, StatusInputs,
+    AddressState, Backups, Checkup, ClosedPort, DeadEnd, FailingTarget, Fill, Leader, ObjectRef, Status, StatusInputs,
 };
 use crate::{DiskUser, DiskUserKind, Level};
 
@@ -18,8 +18,8 @@ const CLAIM: &str = "PersistentVolumeClaim";
 
 type SetUp = (&'static str, fn(&mut StatusInputs));
 
-fn about(kind: &str, name: &str) -> About {
-    About { kind: kind.into(), namespace: "default".into(), name: name.into(), path: format!("/{kind}/{name}") }
+fn about(kind: &str, name: &str) -> ObjectRef {
+    ObjectRef { kind: kind.into(), namespace: "default".into(), name: name.into(), path: format!("/{kind}/{name}") }
 }
 
 fn node(number: u8) -> Arc<Value> {
@@ -150,8 +150,8 @@ fn add_webhook(inputs: &mut StatusInputs, policy: &str) {
         "metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"},
         "webhooks": [{"failurePolicy": policy, "clientConfig": {"service": service}}],
     });
-    let about = About { namespace: String::new(), ..about("ValidatingWebhookConfiguration", "guard") };
-    inputs.objects.push((about, Arc::new(object)));
+    let object_ref = ObjectRef { namespace: String::new(), ..about("ValidatingWebhookConfiguration", "guard") };
+    inputs.objects.push((object_ref, Arc::new(object)));
 }
 
 fn remove(inputs: &mut StatusInputs, kinds: &[&str]) {

@@ -17,7 +17,7 @@ use skein_api::write::random_bytes;
 use skein_api::writer::{Address, Writer};
 use skein_crdt_state::{Edit, ObjectKey, Operation, Scalar, path};
 use skein_history::Name;
-use skein_history::report::{About, EndedVolume};
+use skein_history::report::{EndedVolume, ObjectRef};
 use skein_history::undo::{Action, CONVERTER, Data, Plan, Step, Volume};
 use skein_kube::resource::PODS;
 use skein_kube::status::Status;
@@ -114,7 +114,7 @@ impl Undo {
     }
 
     /// The pods that have to restart, and the steps that create those again which no workload makes.
-    pub(super) async fn check_pods(&self, view: &View, plan: &mut Plan) -> Result<(Vec<About>, Vec<Step>), Status> {
+    pub(super) async fn check_pods(&self, view: &View, plan: &mut Plan) -> Result<(Vec<ObjectRef>, Vec<Step>), Status> {
         let mut restarts = Vec::new();
         let mut bare_pods = Vec::new();
         for user in self.users(plan, Step::brings_claim).await? {
@@ -133,8 +133,8 @@ impl Undo {
             if !view.allows("delete", &name, &name.namespace) {
                 plan.missing.push(format!("{name} has to restart, and you may not delete it"));
             }
-            let about = About::from(&name);
-            restarts.extend((!restarts.contains(&about)).then_some(about));
+            let object = ObjectRef::from(&name);
+            restarts.extend((!restarts.contains(&object)).then_some(object));
         }
         Ok((restarts, bare_pods))
     }

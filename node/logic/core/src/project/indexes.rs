@@ -214,7 +214,7 @@ impl Indexes {
         let report = store.report(id, "node");
         let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
         let reported_ms = report.map_or(0, |report| report.stamp.millis());
-        let about = node::About {
+        let inputs = node::NodeInputs {
             id: *id,
             name: &facts.name,
             object: object.map(|object| &**object),
@@ -226,8 +226,8 @@ impl Indexes {
             alive: facts.alive,
             observes: store.members().is_observer(id),
         };
-        let common = node::render(&about, &store.cluster());
-        let value = node::with_moments(common.clone(), &about, facts.turned_ms, before.map(|value| &**value));
+        let common = node::render(&inputs, &store.cluster());
+        let value = node::with_moments(common.clone(), &inputs, facts.turned_ms, before.map(|value| &**value));
         vec![Made {
             object: ApiRef { kind: Kind::new(NODE_KIND), namespace: "".into(), name: facts.name.clone() },
             common: Some(common),

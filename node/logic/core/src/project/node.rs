@@ -15,8 +15,8 @@ use skein_model::status::NodeStatus;
 
 use super::metadata;
 
-/// What is known of one node.
-pub(super) struct About<'a> {
+/// The inputs from which one Node is rendered.
+pub(super) struct NodeInputs<'a> {
     pub(super) id: NodeId,
     pub(super) name: &'a str,
     pub(super) object: Option<&'a ObjectState>,
@@ -35,7 +35,7 @@ pub(super) struct About<'a> {
 const OBSERVER_LABEL: &str = "node-role.kubernetes.io/observer";
 
 /// The node as Kubernetes shows it.
-pub(super) fn render(node: &About<'_>, cluster: &ClusterId) -> Value {
+pub(super) fn render(node: &NodeInputs<'_>, cluster: &ClusterId) -> Value {
     let mut stored = node.object.map_or(Value::Null, ObjectState::to_json);
     let offer = Offer { devices: node.devices.clone(), written: devices::written(&stored) };
     let own = stored.as_object_mut().and_then(|fields| fields.remove("metadata"));
@@ -80,7 +80,7 @@ pub(super) fn render(node: &About<'_>, cluster: &ClusterId) -> Value {
     })
 }
 
-fn without_object(node: &About<'_>, cluster: &ClusterId) -> Map<String, Value> {
+fn without_object(node: &NodeInputs<'_>, cluster: &ClusterId) -> Map<String, Value> {
     let mut metadata = Map::new();
     let key = ObjectKey::root(&Kind::new("Member"), &node.id.to_string(), 1);
     metadata.insert("name".into(), node.name.into());
@@ -89,7 +89,7 @@ fn without_object(node: &About<'_>, cluster: &ClusterId) -> Map<String, Value> {
     metadata
 }
 
-fn status(node: &About<'_>, offer: &Offer) -> Value {
+fn status(node: &NodeInputs<'_>, offer: &Offer) -> Value {
     let Some(status) = node.status else {
         return json!({"conditions": conditions(node), "addresses": [{"type": "Hostname", "address": node.name}]});
     };
@@ -149,8 +149,8 @@ fn resources(capacity: &Capacity, storage_bytes: Option<u64>, offer: &Offer) -> 
 
 /// A rendered node with the moments since which its conditions hold, as far as this peer knows them. `before` is the node as this peer
 /// showed it last, and `turned_ms` when it lost the node or found it again; 0: never.
-pub(super) fn with_moments(mut node: Value, about: &About<'_>, turned_ms: u64, before: Option<&Value>) -> Value {
-    let started_ms = about.status.map_or(0, |status| status.started_at_ms);
+pub(super) fn with_moments(mut node: Value, inputs: &NodeInputs<'_>, turned_ms: u64, before: Option<&Value>) -> Value {
+    let started_ms = inputs.status.map_or(0, |status| status.started_at_ms);
     let known = before.and_then(|before| before.pointer("/status/conditions")).and_then(Value::as_array);
     let Some(Value::Array(conditions)) = node.pointer_mut("/status/conditions") else { return node };
     for condition in conditions {
@@ -159,9 +159,9 @@ pub(super) fn with_moments(mut node: Value, about: &About<'_>, turned_ms: u64, b
         let last = known.into_iter().flatten().filter(dated).find(|known| known["type"] == condition["type"]);
         let since = match last {
             Some(last) if last["status"] == condition["status"] => last["lastTransitionTime"].clone(),
-            _ if !about.alive => time(if turned_ms > 0 { turned_ms } else { about.reported_ms }),
+            _ if !inputs.alive => time(if turned_ms > 0 { turned_ms } else { inputs.reported_ms }),
             // Its reported status has changed.
-            Some(last) if last["status"] != "Unknown" => time(about.reported_ms),
+            Some(last) if last["status"] != "Unknown" => time(inputs.reported_ms),
             _ => time(turned_ms.max(started_ms)),
         };
         condition["lastTransitionTime"] = since;
@@ -169,7 +169,7 @@ pub(super) fn with_moments(mut node: Value, about: &About<'_>, turned_ms: u64, b
     node
 }
 
-fn conditions(node: &About<'_>) -> Value {
+fn conditions(node: &NodeInputs<'_>) -> Value {
     let since = node.status.map_or(0, |status| status.started_at_ms);
     let heard = time(node.reported_ms);
     let condition = |kind: &str, status: &str, reason: &str, message: &str| {
@@ -231,7 +231,7 @@ fn conditions(node: &About<'_>) -> Value {
 }
 
 /// What a node reports of some of its faults, if it has any of them.
-fn messages(node: &About<'_>, is_meant: impl Fn(&Fault) -> bool) -> Option<String> {
+fn messages(node: &NodeInputs<'_>, is_meant: impl Fn(&Fault) -> bool) -> Option<String> {
     let messages: Vec<&str> =
         node.fitness.faults.iter().filter(|fault| is_meant(fault)).map(|fault| fault.message.as_str()).collect();
     (!messages.is_empty()).then(|| messages.join("; "))
