@@ -33,7 +33,7 @@ struct ToPeer {
 
 /// A permit for one stream.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct StreamPermit {
     _one: OwnedSemaphorePermit,
     _log: Option<OwnedSemaphorePermit>,
 }
@@ -43,7 +43,7 @@ impl Outbound {
     ///
     /// # Errors
     /// When the limit is reached.
-    pub(crate) fn room(&self, peer: NodeId, kind: StreamKind) -> Result<Room, StreamLimitReached> {
+    pub(crate) fn room(&self, peer: NodeId, kind: StreamKind) -> Result<StreamPermit, StreamLimitReached> {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if peers.len() > MAX_IDLE {
             peers.retain(|_, to| to.all.available_permits() < STREAMS_TO_PEER);
@@ -55,7 +55,7 @@ impl Outbound {
         let log = (kind == StreamKind::Log).then(|| to.logs.clone().try_acquire_owned());
         let log = log.transpose().map_err(|_| StreamLimitReached)?;
         let one = to.all.clone().try_acquire_owned().map_err(|_| StreamLimitReached)?;
-        Ok(Room { _one: one, _log: log })
+        Ok(StreamPermit { _one: one, _log: log })
     }
 }
 

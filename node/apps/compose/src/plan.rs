@@ -1,10 +1,10 @@
 //! What a verb must do to a cluster, as steps. Nothing is done here, so a verb that is refused has changed nothing.
 
+pub(crate) mod capacity;
 mod docker;
 mod down;
 mod migrate;
 mod one_off;
-pub(crate) mod room;
 mod select;
 mod start;
 mod up;

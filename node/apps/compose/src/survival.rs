@@ -11,7 +11,7 @@ use skein_values::wording;
 use crate::cluster::{CLAIM, Cluster, is, name_of, needs, summary_of};
 use crate::json::Json as _;
 use crate::names::HOSTNAME;
-use crate::plan::{claims_of, room};
+use crate::plan::{capacity, claims_of};
 
 /// Whether a service would survive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -59,7 +59,7 @@ fn ties_among_machines(cluster: &Cluster, workload: &Value) -> Vec<String> {
     } else if cluster.all("Node").count() == 1 {
         return vec!["the cluster having one machine".to_owned()];
     }
-    let lacking = room::without_second_machine(cluster, workload);
+    let lacking = capacity::without_second_machine(cluster, workload);
     ties.extend(lacking.map(|why| format!("having no other machine to go to ({why})")));
     let decisive = losses(cluster).find(|loss| !loss.majority_remains).filter(|_| claims_of(workload).next().is_some());
     ties.extend(decisive.map(|loss| {

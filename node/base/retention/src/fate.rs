@@ -35,9 +35,9 @@ pub struct Item {
     pub tombstones: Vec<Tombstone>,
 }
 
-/// Whether an item is in the way.
+/// Whether an item's disk space is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Room {
+pub enum SpacePressure {
     /// It is not.
     Enough,
     /// Its disk is [too full](crate::is_too_full).
@@ -64,15 +64,15 @@ pub enum Reason {
     Emptied,
     /// Its period is over.
     Expired,
-    /// See [`Room::DiskFull`].
+    /// See [`SpacePressure::DiskFull`].
     DiskFull,
-    /// See [`Room::TrashFull`].
+    /// See [`SpacePressure::TrashFull`].
     TrashFull,
 }
 
 /// Decides whether an item stays. `running_ms` is the node's running time now.
 #[must_use]
-pub fn fate(item: &Item, policy: Option<&Policy>, running_ms: u64, room: Room) -> Fate {
+pub fn fate(item: &Item, policy: Option<&Policy>, running_ms: u64, pressure: SpacePressure) -> Fate {
     // A node that has not resynced cannot know what the user asked for, nor which claims wait.
     let Some(policy) = policy else { return Fate::Keep };
     if item.is_awaited {
@@ -87,10 +87,10 @@ pub fn fate(item: &Item, policy: Option<&Policy>, running_ms: u64, room: Room) -
     if item.stay.age_ms(running_ms) >= policy.period_ms {
         return Fate::Drop(Reason::Expired);
     }
-    match room {
-        Room::DiskFull if !item.stay.is_displaced => Fate::Drop(Reason::DiskFull),
-        Room::TrashFull if !item.stay.is_displaced => Fate::Drop(Reason::TrashFull),
-        Room::Enough | Room::DiskFull | Room::TrashFull => Fate::Keep,
+    match pressure {
+        SpacePressure::DiskFull if !item.stay.is_displaced => Fate::Drop(Reason::DiskFull),
+        SpacePressure::TrashFull if !item.stay.is_displaced => Fate::Drop(Reason::TrashFull),
+        SpacePressure::Enough | SpacePressure::DiskFull | SpacePressure::TrashFull => Fate::Keep,
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
     const ON: Policy = Policy { period_ms: KEEP_MS, emptying: None };
     const OFF: Policy = Policy { period_ms: 0, emptying: None };
     const POSITION: Position = Position { boot: 1, number: 1 };
-    const ROOMS: [Room; 3] = [Room::Enough, Room::DiskFull, Room::TrashFull];
+    const ROOMS: [SpacePressure; 3] = [SpacePressure::Enough, SpacePressure::DiskFull, SpacePressure::TrashFull];
 
     fn item(is_displaced: bool) -> Item {
         let tombstones = vec![Tombstone { author: 7, position: POSITION, stamp_ms: 0 }];
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn an_item_stays_for_its_period_unless_the_trash_is_emptied_or_off() {
         for item in [item(false), item(true)] {
-            let at = |policy: &Policy, running_ms| fate(&item, Some(policy), running_ms, Room::Enough);
+            let at = |policy: &Policy, running_ms| fate(&item, Some(policy), running_ms, SpacePressure::Enough);
             assert_eq!(at(&ON, KEEP_MS + 9), Fate::Keep);
             assert_eq!(at(&ON, KEEP_MS + 10), Fate::Drop(Reason::Expired));
             assert_eq!(at(&emptied(), 10), Fate::Drop(Reason::Emptied));
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn an_item_without_a_tombstone_is_not_emptied() {
         let unknown = Item { tombstones: Vec::new(), ..item(false) };
-        assert_eq!(fate(&unknown, Some(&emptied()), 10, Room::Enough), Fate::Keep);
+        assert_eq!(fate(&unknown, Some(&emptied()), 10, SpacePressure::Enough), Fate::Keep);
     }
 
     proptest! {

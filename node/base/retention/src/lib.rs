@@ -17,7 +17,7 @@ mod review;
 pub mod snapshots;
 
 pub use emptying::{Emptying, Position, Tombstone};
-pub use fate::{Fate, Item, Policy, Reason, Room, Stay, fate};
+pub use fate::{Fate, Item, Policy, Reason, SpacePressure, Stay, fate};
 pub use review::{Review, Sweep};
 
 /// How long a claim's data is kept, in milliseconds of running time.

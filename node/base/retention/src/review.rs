@@ -1,6 +1,6 @@
 //! Applies [`fate`] to all claims' data in one trash, and keeps that within its bound.
 
-use crate::{Fate, Item, MAX_ENTRIES, Policy, Reason, Room, fate};
+use crate::{Fate, Item, MAX_ENTRIES, Policy, Reason, SpacePressure, fate};
 
 /// What a node knows about the items of one trash at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +25,8 @@ pub struct Sweep {
 impl Review {
     /// The fate of one of its items.
     #[must_use]
-    pub fn fate(&self, item: &Item, room: Room) -> Fate {
-        fate(item, self.policy.as_ref(), self.running_ms, room)
+    pub fn fate(&self, item: &Item, pressure: SpacePressure) -> Fate {
+        fate(item, self.policy.as_ref(), self.running_ms, pressure)
     }
 
     /// Decides about all items. Of those that came together, the first counts as the oldest.
@@ -34,16 +34,16 @@ impl Review {
     pub fn sweep(&self) -> Sweep {
         let mut by_age: Vec<(usize, &Item)> = self.items.iter().enumerate().collect();
         by_age.sort_by_key(|(_, item)| item.stay.since_ms);
-        let staying = self.items.iter().filter(|item| self.fate(item, Room::Enough) == Fate::Keep).count();
+        let staying = self.items.iter().filter(|item| self.fate(item, SpacePressure::Enough) == Fate::Keep).count();
         let mut surplus = staying.saturating_sub(MAX_ENTRIES);
         let mut sweep = Sweep::default();
         for (index, item) in by_age {
-            match self.fate(item, if surplus > 0 { Room::TrashFull } else { Room::Enough }) {
+            match self.fate(item, if surplus > 0 { SpacePressure::TrashFull } else { SpacePressure::Enough }) {
                 Fate::Drop(reason) => {
                     surplus -= usize::from(reason == Reason::TrashFull);
                     sweep.dropped.push((index, reason));
                 }
-                Fate::Keep if self.fate(item, Room::DiskFull) != Fate::Keep => sweep.evictable.push(index),
+                Fate::Keep if self.fate(item, SpacePressure::DiskFull) != Fate::Keep => sweep.evictable.push(index),
                 Fate::Keep => {}
             }
         }

@@ -17,7 +17,7 @@ use skein_handle::core_handle::CoreHandle;
 use skein_handle::peer_calls::{self, CallError, blocking};
 use skein_model::objects::volume_claim::trash::{Entry, Stage};
 use skein_model::objects::volume_claim::{self, VOLUMES_FOLDER};
-use skein_retention::{Fate, Room, Stay};
+use skein_retention::{Fate, SpacePressure, Stay};
 use skein_runtime::volumes::markers;
 use skein_volumes::COPIES_FOLDER;
 use tracing::info;
@@ -155,8 +155,10 @@ fn list(
 /// Leaves out the entries that are about to be removed, and dates the others by their age. For threads that may block.
 fn staying(core: &CoreHandle, listed: Vec<(Entry, Option<Stay>)>) -> io::Result<Vec<Entry>> {
     let review = sweep::review(core, listed.iter().map(|(entry, stay)| (entry.claim.clone(), *stay)).collect())?;
-    let judged =
-        listed.into_iter().zip(&review.items).filter(|(_, item)| review.fate(item, Room::Enough) == Fate::Keep);
+    let judged = listed
+        .into_iter()
+        .zip(&review.items)
+        .filter(|(_, item)| review.fate(item, SpacePressure::Enough) == Fate::Keep);
     let dated = judged.map(|((entry, _), item)| Entry {
         deleted_ms: now_ms().saturating_sub(item.stay.age_ms(review.running_ms)),
         ..entry

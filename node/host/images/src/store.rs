@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::oci::{DOCUMENT_BYTES, Digest, Manifest};
 use crate::service::lock;
-use crate::{Error, Result, room};
+use crate::{Error, Result, disk_space};
 
 /// After how many bytes a writer flushes. One flush of gigabytes would hold up those of the state and of volumes.
 const FLUSH_BYTES: u64 = 8 << 20;
@@ -121,7 +121,7 @@ impl Store {
     }
 
     pub(crate) fn check_room(&self, bytes: u64) -> Result<()> {
-        self.disk().map_or(Ok(()), |disk| room::check(disk, bytes))
+        self.disk().map_or(Ok(()), |disk| disk_space::check(disk, bytes))
     }
 
     pub(crate) async fn writer(&self) -> Result<Writer> {

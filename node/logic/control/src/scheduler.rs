@@ -1,4 +1,4 @@
-//! The scheduler picks a node for a pod, or gives each node's reason for refusing. It is pure: a [`Room`] is built from a view and shrinks
+//! The scheduler picks a node for a pod, or gives each node's reason for refusing. It is pure: a [`ClusterCapacity`] is built from a view and shrinks
 //! with each placement.
 //!
 //! Controllers decide which pods need a node. Filters are in [`filter`], scoring in `score`, node usage in [`Used`]. Nodes are evaluated
@@ -87,10 +87,10 @@ impl<'a> Leaving<'a> {
 
 /// The free resources of every node.
 #[derive(Debug)]
-pub struct Room<'a> {
+pub struct ClusterCapacity<'a> {
     view: &'a View,
     /// By id.
-    nodes: Vec<NodeRoom<'a>>,
+    nodes: Vec<NodeCapacity<'a>>,
     /// The nodes' part in breaking ties: of nodes that stand alike it is asked for with every pod.
     seeds: Vec<u64>,
     /// By workload.
@@ -114,7 +114,7 @@ pub struct Room<'a> {
 
 /// One node's free resources. Fields read for every node and group are stored inline, since the lookup would cost more than their use.
 #[derive(Debug, Clone)]
-pub(crate) struct NodeRoom<'a> {
+pub(crate) struct NodeCapacity<'a> {
     pub(crate) node: &'a NodeView,
     /// Whether the node is here, takes pods and has no taints: then nothing but the pod can be a reason against it.
     is_open: bool,
@@ -127,9 +127,9 @@ pub(crate) struct NodeRoom<'a> {
     pub(crate) used: Used,
 }
 
-impl<'a> NodeRoom<'a> {
+impl<'a> NodeCapacity<'a> {
     fn new(node: &'a NodeView, used: Used) -> Self {
-        NodeRoom {
+        NodeCapacity {
             node,
             is_open: node.is_ready()
                 && !node.unschedulable
@@ -146,7 +146,7 @@ impl<'a> NodeRoom<'a> {
     }
 }
 
-impl<'a> Room<'a> {
+impl<'a> ClusterCapacity<'a> {
     /// The free resources, not counting pods in `leaving`.
     #[must_use]
     pub fn new(view: &'a View, mut leaving: Vec<Leaving<'a>>) -> Self {
@@ -155,10 +155,10 @@ impl<'a> Room<'a> {
             // Plain processes have no images.
             let capacity = &node.capacity;
             let matters = known.restrict(&capacity.architecture) && !capacity.runtime_version.starts_with("process:");
-            NodeRoom { architectures: matters.then_some(known), ..NodeRoom::new(node, node.used.clone()) }
+            NodeCapacity { architectures: matters.then_some(known), ..NodeCapacity::new(node, node.used.clone()) }
         };
         leaving.sort_by_key(|leaving| leaving.workload);
-        let mut room = Room {
+        let mut room = ClusterCapacity {
             view,
             nodes: view.nodes.values().map(free).collect(),
             seeds: view.nodes.keys().map(|id| crate::hash::seed(&id.0)).collect(),
@@ -181,7 +181,7 @@ impl<'a> Room<'a> {
         room
     }
 
-    /// Places a pod and reserves its resources. `None`: no node is feasible, see [`Room::why_not`].
+    /// Places a pod and reserves its resources. `None`: no node is feasible, see [`ClusterCapacity::why_not`].
     pub fn place(&mut self, ask: &Ask<'_>) -> Option<NodeId> {
         if (ask.needs.inter_pod.uses_index || self.existing.uses_index) && ask.needs.inter_pod.differs_by_index() {
             // The order cached for its group may not apply to this pod.
@@ -232,16 +232,16 @@ impl<'a> Room<'a> {
         let ranks = self.sites.ranks(&self.nodes, &among, ask);
         let best = among.into_iter().min_by_key(|i| {
             let is_hopeless = self.refusal(*i, ask.needs, &topology).map(|refusal| !refusal.is_for_other_pods());
-            let (room, of_group) = (&self.nodes[*i], self.spread.get(ask.group).map(|counts| counts[*i]));
-            let preference = Reverse(ask.needs.node_affinity.preference(&room.node.name, &room.node.labels));
+            let (capacity, of_group) = (&self.nodes[*i], self.spread.get(ask.group).map(|counts| counts[*i]));
+            let preference = Reverse(ask.needs.node_affinity.preference(&capacity.node.name, &capacity.node.labels));
             (
                 is_hopeless,
-                room.node.isolates(ask.needs),
-                ask.avoid == Some(room.node.id),
+                capacity.node.isolates(ask.needs),
+                ask.avoid == Some(capacity.node.id),
                 ranks.get(i).copied(),
                 of_group,
                 preference,
-                room.used.pods(),
+                capacity.used.pods(),
             )
         });
         best.map(|i| self.nodes[i].node.id)
@@ -311,17 +311,18 @@ impl<'a> Room<'a> {
         data_nodes: &BTreeSet<NodeId>,
         elsewhere: impl Fn(&NodeView) -> FilterReason<'static>,
     ) -> String {
-        let lacks_data = |room: &NodeRoom<'_>| !data_nodes.is_empty() && !data_nodes.contains(&room.node.id);
+        let lacks_data =
+            |capacity: &NodeCapacity<'_>| !data_nodes.is_empty() && !data_nodes.contains(&capacity.node.id);
         let topology = Topology::of(self, needs, index);
-        let refusal = |i, room: &NodeRoom<'_>| {
-            if lacks_data(room) { Some(elsewhere(room.node)) } else { self.refusal(i, needs, &topology) }
+        let refusal = |i, capacity: &NodeCapacity<'_>| {
+            if lacks_data(capacity) { Some(elsewhere(capacity.node)) } else { self.refusal(i, needs, &topology) }
         };
-        message::explain(self.nodes.iter().enumerate().map(|(i, room)| (room, refusal(i, room))), needs)
+        message::explain(self.nodes.iter().enumerate().map(|(i, capacity)| (capacity, refusal(i, capacity))), needs)
     }
 
     /// Whether some node refuses a pod because its host ports are taken.
     pub(crate) fn lacks_ports(&self, needs: &PodNeeds) -> bool {
-        self.nodes.iter().any(|room| matches!(filter::refusal(room, needs), Some(FilterReason::HostPort(_))))
+        self.nodes.iter().any(|capacity| matches!(filter::refusal(capacity, needs), Some(FilterReason::HostPort(_))))
     }
 
     /// The first reason a node is infeasible, including inter-pod rules.
@@ -351,22 +352,22 @@ impl<'a> Room<'a> {
         index: u32,
     ) -> impl Iterator<Item = (&'b NodeView, Option<String>)> {
         let topology = Topology::of(self, needs, index);
-        self.nodes.iter().enumerate().map(move |(i, room)| {
+        self.nodes.iter().enumerate().map(move |(i, capacity)| {
             let reason = self.refusal(i, needs, &topology);
-            (room.node, reason.map(|reason| message::detail(room, &reason, needs)))
+            (capacity.node, reason.map(|reason| message::detail(capacity, &reason, needs)))
         })
     }
 
     /// A sentence for each device or other extended resource of a pod that no node has free.
     pub fn scarce(&self, needs: &PodNeeds) -> Vec<String> {
-        let rooms: Vec<&NodeRoom<'_>> = self.nodes.iter().collect();
+        let rooms: Vec<&NodeCapacity<'_>> = self.nodes.iter().collect();
         needs.other.keys().filter_map(|name| message::none_free(&rooms, name, needs)).collect()
     }
 
     /// How many pods of a ReplicaSet each node has, the nodes that have none left out.
     pub fn spread_of(&self, set: &PodSetView) -> impl Iterator<Item = (&NodeView, u32)> {
         let counts = self.count([set], &[]);
-        self.nodes.iter().map(|room| room.node).zip(counts).filter(|(_, count)| *count > 0)
+        self.nodes.iter().map(|capacity| capacity.node).zip(counts).filter(|(_, count)| *count > 0)
     }
 
     /// Looks at all nodes for a group.
@@ -471,8 +472,8 @@ impl<'a> Room<'a> {
 }
 
 /// Where a node is among all.
-fn index_of(nodes: &[NodeRoom<'_>], id: &NodeId) -> Option<usize> {
-    nodes.binary_search_by(|room| room.node.id.cmp(id)).ok()
+fn index_of(nodes: &[NodeCapacity<'_>], id: &NodeId) -> Option<usize> {
+    nodes.binary_search_by(|capacity| capacity.node.id.cmp(id)).ok()
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use skein_crdt_state::{
 use skein_gossip::NodeId;
 use skein_model::objects::volume_claim::{self, VOLUME_KIND, VOLUME_PREFIX};
 use skein_model::session::is_recorded;
-use skein_retention::{Emptying, Fate, Item, Position, Room, Stay, Tombstone, fate};
+use skein_retention::{Emptying, Fate, Item, Position, SpacePressure, Stay, Tombstone, fate};
 use skein_values::kind::SNAPSHOT_KIND;
 
 use crate::kinds::{CLAIM, SECRET, why_final};
@@ -275,7 +275,7 @@ impl Trash {
             return;
         }
         let new = item(now.running_ms, tombstones(store, key));
-        if fate(&new, Some(policy), now.running_ms, Room::Enough) != Fate::Keep {
+        if fate(&new, Some(policy), now.running_ms, SpacePressure::Enough) != Fate::Keep {
             return;
         }
         let Ok(content) = postcard::to_stdvec(&Content::of(object)) else { return };
@@ -298,8 +298,8 @@ impl Trash {
     pub fn expire(&mut self, policy: &Policy, running_ms: u64) {
         let before = self.horizon;
         while let Some((since_ms, key)) = self.by_age.first().cloned() {
-            let room = if self.bytes > MAX_BYTES { Room::TrashFull } else { Room::Enough };
-            if fate(&item(since_ms, Vec::new()), Some(policy), running_ms, room) == Fate::Keep {
+            let pressure = if self.bytes > MAX_BYTES { SpacePressure::TrashFull } else { SpacePressure::Enough };
+            if fate(&item(since_ms, Vec::new()), Some(policy), running_ms, pressure) == Fate::Keep {
                 break;
             }
             self.discard(&key);
@@ -312,7 +312,8 @@ impl Trash {
         let before = self.horizon;
         let recent = self.by_age.iter().rev().take_while(|(since_ms, _)| *since_ms >= from_ms);
         let goes = |(since_ms, key): &&(u64, ObjectKey)| {
-            fate(&item(*since_ms, tombstones(store, key)), Some(policy), running_ms, Room::Enough) != Fate::Keep
+            fate(&item(*since_ms, tombstones(store, key)), Some(policy), running_ms, SpacePressure::Enough)
+                != Fate::Keep
         };
         for key in recent.filter(goes).map(|(_, key)| key.clone()).collect::<Vec<_>>() {
             self.discard(&key);

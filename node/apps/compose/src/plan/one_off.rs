@@ -108,7 +108,7 @@ pub fn one_off(translation: &Translation, cluster: &Cluster, run: &OneOff) -> Re
     engine[&name]["holdStreams"] = run.stdin.then_some(true).into();
     mount(&mut pod["spec"], &mut engine[&name], cluster, run)?;
     publish(&mut pod["spec"], cluster, run)?;
-    if let Some(why) = super::room::stranded(cluster, &pod["spec"]) {
+    if let Some(why) = super::capacity::stranded(cluster, &pod["spec"]) {
         let next = "type this there, or pass the data through the standard output";
         return Err(Problem::plain(format!("{} cannot run: {why}; {next}", run.service)));
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::{DockerContainer, Step, docker, is_finished, is_stopped, room, stop, switch};
+use super::{DockerContainer, Step, capacity, docker, is_finished, is_stopped, stop, switch};
 use crate::cluster::{self, Cluster, Record, annotation, name_of, needs, summary_of};
 use crate::copies;
 use crate::files::Files;
@@ -64,7 +64,7 @@ pub fn start(cluster: &Cluster, services: &[String], restarts: bool, here: &Here
     });
     for workload in chosen.iter().filter(|one| !is_finished(one) && !is_stopped(one)) {
         let refusal = |why| format!("{} would not start again, so nothing was stopped: {why}", name_of(workload));
-        problems.extend(room::obstacle(cluster, workload).map(refusal).map(Problem::plain));
+        problems.extend(capacity::obstacle(cluster, workload).map(refusal).map(Problem::plain));
     }
     planned.warnings.extend(warning_of_other_folder(&chosen, here));
     if restarts {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use skein_values::dns::CONFINED_ANNOTATION;
 
 use super::start::{Here, resume, set_order};
-use super::{DockerContainer, Step, claims_of, docker, is_finished, is_stopped, remove, room, switch};
+use super::{DockerContainer, Step, capacity, claims_of, docker, is_finished, is_stopped, remove, switch};
 use crate::address::Choice;
 use crate::cluster::{
     CLAIM, Cluster, Declared, Pulled, Record, annotation, fingerprint, is_same_pod, is_workload, name_of, owner_of,
@@ -553,9 +553,9 @@ impl<'a> Planner<'a> {
 
     /// Refuses a pod that can never start, and one that cannot start now if another would stop for it.
     fn check_room(&mut self, wanted: &Value, replaces: bool) {
-        let what = match room::stranded(self.cluster, &wanted["spec"]["template"]["spec"]) {
+        let what = match capacity::stranded(self.cluster, &wanted["spec"]["template"]["spec"]) {
             Some(why) => Some(format!("{why}; make that machine the --home, or do without what ties the service")),
-            None => room::obstacle(self.cluster, wanted)
+            None => capacity::obstacle(self.cluster, wanted)
                 .filter(|_| replaces)
                 .map(|why| format!("it would stop, and not start again: {why}")),
         };

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use skein_values::compose::{HOLDS_ANNOTATION, PROGRAM_PREFIX};
 
 use super::start::{again, meets, order};
-use super::{Step, is_finished, is_stopped, room, written_paths};
+use super::{Step, capacity, is_finished, is_stopped, written_paths};
 use crate::cluster::{Cluster, Pulled, Record, annotation, fingerprint, name_of, summary_of};
 use crate::json::Json as _;
 use crate::names::{FOLLOWS, HASH, SUMMARY, UPDATED_FROM, familiar, hash, label};
@@ -87,7 +87,7 @@ pub fn update(cluster: &Cluster, record: &Record, images: &BTreeMap<String, NewI
             changes.insert(FOLLOWS.to_owned(), hash(&mark.to_string()));
         }
         let refusal = |why| format!("{} would not start again, so nothing was changed: {why}", name_of(old));
-        problems.extend(room::obstacle(cluster, old).map(refusal).map(Problem::plain));
+        problems.extend(capacity::obstacle(cluster, old).map(refusal).map(Problem::plain));
         planned.restarted.extend(summary_of(old).services.into_iter().filter(|it| !planned.updated.contains_key(it)));
 
         let mut new = with_annotations(old, changes);

@@ -10,7 +10,7 @@ use skein_folders::remove_tree;
 use skein_handle::core_handle::CoreHandle;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
 use skein_model::objects::volume_claim::trash::Entry;
-use skein_retention::{Fate, Reason, Review, Room, Stay};
+use skein_retention::{Fate, Reason, Review, SpacePressure, Stay};
 use tokio::runtime::Handle;
 use tracing::warn;
 
@@ -37,7 +37,7 @@ fn report_dropped(core: &CoreHandle, claim: &ObjectKey, reason: Reason) {
 /// Deletes data in its place, whose disk has no room even for an entry. Returns whether that was allowed.
 pub(super) fn drop_in_place(core: &CoreHandle, entry: &Entry, source: &Path) -> io::Result<bool> {
     let review = review(core, vec![(entry.claim.clone(), None)])?;
-    let Some(Fate::Drop(reason)) = review.items.first().map(|item| review.fate(item, Room::DiskFull)) else {
+    let Some(Fate::Drop(reason)) = review.items.first().map(|item| review.fate(item, SpacePressure::DiskFull)) else {
         return Ok(false);
     };
     remove_tree(source, skein_folders::Reason::Dropped(reason))?;

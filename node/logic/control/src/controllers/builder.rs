@@ -23,7 +23,7 @@ use super::announced::unschedulable_bytes;
 use super::volumes::{VolumeConstraint, Volumes, WRITES_PER_CLAIM, is_charged};
 use super::{MAX_UNSCHEDULABLE_BYTES, MAX_WRITES, Plan, Step, preempted};
 use crate::scheduler::quotas::Quotas;
-use crate::scheduler::{Ask, Leaving, Room};
+use crate::scheduler::{Ask, ClusterCapacity, Leaving};
 use crate::view::{NodeView, PodSetView, SlotView, View};
 
 /// Maximum preemptions per plan, since each may try all nodes. The next plan follows immediately.
@@ -216,9 +216,9 @@ impl<'v> PlanBuilder<'v> {
             // The sort is stable: pods of one priority keep their order.
             self.pending_pods
                 .sort_by_key(|pending_pod| Reverse(self.view.policies.priorities.of_pod(pending_pod.needs).value));
-            let room = Room::new(self.view, self.leaving);
+            let capacity = ClusterCapacity::new(self.view, self.leaving);
             unschedulable =
-                place_all(&mut plan, self.view, room, volumes, self.quotas, &self.pending_pods, &mut self.events);
+                place_all(&mut plan, self.view, capacity, volumes, self.quotas, &self.pending_pods, &mut self.events);
         }
         // Children are deleted with their owner anyway, but listing them costs only one write each.
         plan.items.extend(self.ending.into_iter().map(|key| Step::Delete { key }));
@@ -239,7 +239,7 @@ impl<'v> PlanBuilder<'v> {
 fn place_all(
     plan: &mut Plan,
     view: &View,
-    mut room: Room<'_>,
+    mut capacity: ClusterCapacity<'_>,
     mut volumes: Volumes<'_>,
     mut quotas: Quotas<'_>,
     pending_pods: &[PendingPod<'_>],
@@ -264,15 +264,15 @@ fn place_all(
         let refusal = if is_charged { quotas.refusal(workload, needs) } else { None };
         let home = refusal.map_or_else(|| volumes.home(workload, &claimed, slot), VolumeConstraint::Nowhere);
         let mut ask = pending_pod.ask(&name, place);
-        ask.only = home.node_for(&mut room, &ask);
+        ask.only = home.node_for(&mut capacity, &ask);
         let is_no_better = |node: &NodeView| Some(node.id) == pending_pod.avoid || node.fault_against(needs).is_some();
         let stays = pending_pod.must_leave && ask.only.and_then(|node| view.nodes.get(&node)).is_some_and(is_no_better);
         let home = if stays { VolumeConstraint::Nowhere(STAYS.to_owned()) } else { home };
         let has_home = !matches!(home, VolumeConstraint::Nowhere(_));
-        let mut node = if has_home { room.place(&ask) } else { None };
+        let mut node = if has_home { capacity.place(&ask) } else { None };
         if has_home
             && node.is_none()
-            && let Some((freed, victims)) = room.preempt(&ask)
+            && let Some((freed, victims)) = capacity.preempt(&ask)
         {
             // Preempt only if the plan also has room to place the preemptor.
             if !plan.items.is_empty() && plan.items.len() + victims.len() + notes >= MAX_WRITES {
@@ -289,12 +289,12 @@ fn place_all(
             quotas.add(workload, needs);
         }
         plan.items.extend(pending_pod.step(node));
-        plan.items.extend(volumes.request_for_pod(&claimed, &mut room, &ask));
+        plan.items.extend(volumes.request_for_pod(&claimed, &mut capacity, &ask));
         plan.items.extend(node.into_iter().flat_map(|node| volumes.bind(&claimed, node)));
         if let (None, Target::There(slot)) = (node, &pending_pod.target)
             && bytes <= MAX_UNSCHEDULABLE_BYTES
         {
-            let message = home.why_not(&room, needs, ask.index).map_or_else(|| room.why_not(&ask), Arc::from);
+            let message = home.why_not(&capacity, needs, ask.index).map_or_else(|| capacity.why_not(&ask), Arc::from);
             bytes += unschedulable_bytes(slot, &message);
             if bytes <= MAX_UNSCHEDULABLE_BYTES {
                 unschedulable.push(Step::Unschedulable { slot: slot.clone(), message: message.to_string() });

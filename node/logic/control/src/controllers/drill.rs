@@ -20,7 +20,7 @@ use super::builder::{PendingPod, PlanBuilder, Target};
 use super::job;
 use super::refill::{self, Condition};
 use super::volumes::{VolumeConstraint, Volumes};
-use crate::scheduler::{Room, Victim, filter};
+use crate::scheduler::{ClusterCapacity, Victim, filter};
 use crate::view::{NodeView, PodSetView, PodView, SlotView, View, WorkloadView};
 
 mod cause;
@@ -206,7 +206,7 @@ impl Drill {
         let (view, mut pending_pods) = (builder.view, builder.pending_pods);
         pending_pods.sort_by_key(|pending_pod| Reverse(view.policies.priorities.of_pod(pending_pod.needs).value));
         let (mut room, mut volumes, mut moved) =
-            (Room::new(view, builder.leaving), Volumes::new(view), BTreeMap::new());
+            (ClusterCapacity::new(view, builder.leaving), Volumes::new(view), BTreeMap::new());
         for pending_pod in &pending_pods {
             let Target::There(slot) = &pending_pod.target else { continue };
             let Some((uid, _)) = stopped.remove(slot) else { continue };
@@ -286,7 +286,7 @@ fn replace_pods<'v>(before: &View, builder: &mut PlanBuilder<'v>, workload: &'v 
 /// Finds a node for a pod. Returns the pods that it preempts.
 fn place<'v>(
     view: &View,
-    room: &mut Room<'v>,
+    capacity: &mut ClusterCapacity<'v>,
     volumes: &mut Volumes<'_>,
     pending_pod: &PendingPod<'_>,
     slot: &ObjectKey,
@@ -302,8 +302,8 @@ fn place<'v>(
         _ => {}
     }
     let mut ask = pending_pod.ask(&name, slot.name());
-    ask.only = home.node_for(room, &ask);
-    let placed = room.place(&ask).map(|node| (node, Vec::new())).or_else(|| room.preempt(&ask));
+    ask.only = home.node_for(capacity, &ask);
+    let placed = capacity.place(&ask).map(|node| (node, Vec::new())).or_else(|| capacity.preempt(&ask));
     if let Some((node, victims)) = placed {
         volumes.bind(&claimed, node);
         return Ok(victims);
@@ -314,7 +314,7 @@ fn place<'v>(
     if !needs.node_name.is_empty() || !view.nodes.values().any(|node| takes_pods(node) && filter::admits(node, needs)) {
         return Err(Cause::Pinned);
     }
-    let message = home.why_not(room, needs, ask.index).unwrap_or_else(|| room.why_not(&ask).to_string());
+    let message = home.why_not(capacity, needs, ask.index).unwrap_or_else(|| capacity.why_not(&ask).to_string());
     // Each node's own reason follows in brackets.
     let summary = message.split_once(" [").map_or(message.as_str(), |(summary, _)| summary);
     Err(Cause::NoRoom(summary.trim_end_matches('.').to_owned()))

@@ -14,7 +14,7 @@ use skein_model::status::{Phase, PodStatus};
 use super::kind::short_name;
 use super::refill::{self, Allowed, Condition};
 use super::volumes::{self, VolumeConstraint, Volumes};
-use crate::scheduler::{Leaving, Room};
+use crate::scheduler::{ClusterCapacity, Leaving};
 use crate::view::{NodeView, PodSetView, PodView, SITE_LOST_AFTER, SlotView, View, WorkloadView};
 
 /// Maximum number of pods explained per workload.
@@ -117,7 +117,7 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     let leaves = !matches!(condition, Condition::Held | Condition::HeldUntil(_));
     // A pod is not in the way of the one that replaces it.
     let leaving = workload.filter(|_| leaves).and_then(|workload| Leaving::of(slot, set, &workload.key));
-    let room = Room::new(view, leaving.into_iter().collect());
+    let capacity = ClusterCapacity::new(view, leaving.into_iter().collect());
     let is_stuck = |pod: &PodView| match &home {
         VolumeConstraint::On(node) => *node == pod.node,
         VolumeConstraint::Among(nodes) => nodes.iter().eq([&pod.node]),
@@ -139,13 +139,13 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     } else if let Some(nodes) = data_nodes.filter(|nodes| leaves && !nodes.is_empty()) {
         let names: Vec<String> = nodes.iter().map(|node| view.node_name(node)).collect();
         sentences.push(cause::waits_for_data(&names));
-    } else if leaves && room.verdicts(needs, slot.number).all(|(_, refusal)| refusal.is_some()) {
+    } else if leaves && capacity.verdicts(needs, slot.number).all(|(_, refusal)| refusal.is_some()) {
         sentences
-            .push(format!("It would be replaced, and no other node will do: {}", room.explain(needs, slot.number)));
+            .push(format!("It would be replaced, and no other node will do: {}", capacity.explain(needs, slot.number)));
     } else {
         sentences.extend(of_condition(view, policy, &condition));
     }
-    let spread: Vec<String> = room.spread_of(set).map(|(node, count)| format!("{} {count}", node.name)).collect();
+    let spread: Vec<String> = capacity.spread_of(set).map(|(node, count)| format!("{} {count}", node.name)).collect();
     if spread.len() > 1 {
         sentences.push(format!("Pods are spread by ReplicaSet first: {} has {}.", set.key.name(), spread.join(", ")));
     }
@@ -241,7 +241,7 @@ pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
     let Some(workload) = view.workload(key) else { return Vec::new() };
     let slots = || workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (set, slot)));
     let mut sentences = (workload.kind.explain)(view, workload);
-    let room = Room::new(view, Vec::new());
+    let capacity = ClusterCapacity::new(view, Vec::new());
     for (set, slot) in slots().filter(|(_, slot)| !is_fine(view, slot)).take(MAX_PODS_EXPLAINED) {
         let value = slot.value.unwrap_or(WriteId([0; 32]));
         let name = pod_name(&view.cluster, &slot.key, &value);
@@ -249,8 +249,8 @@ pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
             Some(pod) => format!("{name}: {}", of_pod(view, &slot.key, pod).join(" ")),
             None => {
                 let needs = &set.spec.template.needs;
-                let why = volumes::home(view, key, &slot.key, needs).why_not(&room, needs, slot.number);
-                format!("{name} waits for a node: {}", why.unwrap_or_else(|| room.explain(needs, slot.number)))
+                let why = volumes::home(view, key, &slot.key, needs).why_not(&capacity, needs, slot.number);
+                format!("{name} waits for a node: {}", why.unwrap_or_else(|| capacity.explain(needs, slot.number)))
             }
         });
     }
@@ -315,18 +315,18 @@ fn of_policy(view: &View, policy: PartitionPolicy) -> String {
 
 /// Explains why a pod is pending, node by node.
 fn waits(view: &View, needs: &PodNeeds, index: u32, home: &VolumeConstraint) -> Vec<String> {
-    let room = Room::new(view, Vec::new());
+    let capacity = ClusterCapacity::new(view, Vec::new());
     let mut sentences = vec!["It waits for a node.".to_owned()];
     sentences.extend(of_priority(view, needs));
     match home {
         VolumeConstraint::Anywhere => {}
         VolumeConstraint::On(node) => {
             sentences.push(cause::waits_for_volumes(&view.node_name(node)));
-            sentences.push(room.explain_on(*node, needs, index));
+            sentences.push(capacity.explain_on(*node, needs, index));
             return sentences;
         }
         VolumeConstraint::Among(nodes) => {
-            sentences.push(room.explain_among(needs, index, nodes));
+            sentences.push(capacity.explain_among(needs, index, nodes));
             return sentences;
         }
         VolumeConstraint::Nowhere(why) => {
@@ -334,8 +334,8 @@ fn waits(view: &View, needs: &PodNeeds, index: u32, home: &VolumeConstraint) -> 
             return sentences;
         }
     }
-    sentences.extend(room.scarce(needs));
-    for (node, verdict) in room.verdicts(needs, index) {
+    sentences.extend(capacity.scarce(needs));
+    for (node, verdict) in capacity.verdicts(needs, index) {
         sentences.push(match verdict {
             Some(reason) => format!("{}: no, {reason}.", node.name),
             None => format!("{}: it would do; the leader places it there or on another in a moment.", node.name),

@@ -11,7 +11,7 @@ use skein_model::slot::{Displaced, MOVE_PATIENCE, Placement, place, pod_name};
 
 use super::builder::PlanBuilder;
 use super::{Plan, Step};
-use crate::scheduler::{Ask, Leaving, Room};
+use crate::scheduler::{Ask, ClusterCapacity, Leaving};
 use crate::view::{PodSetView, PodView, SlotView, View, WorkloadView};
 
 /// How long a node must have been ready before pods are moved to it: a laptop that is opened for a moment gets none.
@@ -110,7 +110,8 @@ impl<'v> Crowded<'v> {
         let site = &view.nodes.get(&self.pod.node)?.place.site;
         let near = view.nodes.values().filter(|node| node.place.site == *site && !node.place.roams);
         let near: BTreeSet<NodeId> = near.map(|node| node.id).collect();
-        let mut room = Room::new(view, Leaving::of(self.slot, self.set, &self.workload.key).into_iter().collect());
+        let mut capacity =
+            ClusterCapacity::new(view, Leaving::of(self.slot, self.set, &self.workload.key).into_iter().collect());
         let ask = Ask {
             name: &self.slot.key.name_key().to_string(),
             index: self.slot.number,
@@ -122,7 +123,7 @@ impl<'v> Crowded<'v> {
             // This confines the choice to those of them that have no pod of the group.
             data_nodes: (near.len() < view.nodes.len()).then_some(&near),
         };
-        room.place(&ask).filter(|node| near.contains(node) && !self.counts.contains_key(node))
+        capacity.place(&ask).filter(|node| near.contains(node) && !self.counts.contains_key(node))
     }
 
     fn move_to(&self, view: &View, to: NodeId) -> Vec<Step> {

@@ -19,7 +19,7 @@ use skein_values::kind::STATEFUL_SET_KIND;
 use super::Step;
 
 use crate::scheduler::quotas::{Quotas, claim_refusal};
-use crate::scheduler::{Ask, Room};
+use crate::scheduler::{Ask, ClusterCapacity};
 use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView};
 
 mod binding;
@@ -46,10 +46,10 @@ pub(super) enum VolumeConstraint {
 
 impl VolumeConstraint {
     /// The one node to try for a pod, if its volumes limit the choice.
-    pub(super) fn node_for(&self, room: &mut Room<'_>, ask: &Ask<'_>) -> Option<NodeId> {
+    pub(super) fn node_for(&self, capacity: &mut ClusterCapacity<'_>, ask: &Ask<'_>) -> Option<NodeId> {
         match self {
             VolumeConstraint::On(node) => Some(*node),
-            VolumeConstraint::Among(nodes) => room.best_among(nodes, ask),
+            VolumeConstraint::Among(nodes) => capacity.best_among(nodes, ask),
             VolumeConstraint::Anywhere | VolumeConstraint::Nowhere(_) => None,
         }
     }
@@ -64,11 +64,11 @@ impl VolumeConstraint {
     }
 
     /// Why a pod is unschedulable; `None` if volumes are not the cause.
-    pub(super) fn why_not(&self, room: &Room<'_>, needs: &PodNeeds, index: u32) -> Option<String> {
+    pub(super) fn why_not(&self, capacity: &ClusterCapacity<'_>, needs: &PodNeeds, index: u32) -> Option<String> {
         match self {
             VolumeConstraint::Anywhere => None,
-            VolumeConstraint::On(node) => Some(room.explain_on(*node, needs, index)),
-            VolumeConstraint::Among(nodes) => Some(room.explain_among(needs, index, nodes)),
+            VolumeConstraint::On(node) => Some(capacity.explain_on(*node, needs, index)),
+            VolumeConstraint::Among(nodes) => Some(capacity.explain_among(needs, index, nodes)),
             VolumeConstraint::Nowhere(why) => Some(why.clone()),
         }
     }

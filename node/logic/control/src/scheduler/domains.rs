@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Room;
+use super::ClusterCapacity;
 
 /// The domains of one topology key, numbered, so that checking a node compares no strings.
 #[derive(Debug)]
@@ -14,14 +14,14 @@ pub(super) struct Domains {
     pub(super) count: usize,
 }
 
-impl Room<'_> {
+impl ClusterCapacity<'_> {
     /// The domains of a topology key, found once for a plan.
     pub(super) fn domains(&self, key: &str) -> Arc<Domains> {
         let find = || {
             let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
-            let of_node = self.nodes.iter().map(|room| {
+            let of_node = self.nodes.iter().map(|capacity| {
                 let next = numbers.len();
-                Some(*numbers.entry(room.node.labels.get(key)?).or_insert(next))
+                Some(*numbers.entry(capacity.node.labels.get(key)?).or_insert(next))
             });
             Arc::new(Domains { key: key.to_owned(), of_node: of_node.collect(), count: numbers.len() })
         };
@@ -39,8 +39,8 @@ pub(super) struct Counts {
 
 impl Counts {
     /// All zero.
-    pub(super) fn new(room: &Room<'_>, key: &str) -> Self {
-        let domains = room.domains(key);
+    pub(super) fn new(capacity: &ClusterCapacity<'_>, key: &str) -> Self {
+        let domains = capacity.domains(key);
         Counts { by_domain: vec![0; domains.count], domains, total: 0 }
     }
 

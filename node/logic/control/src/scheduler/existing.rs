@@ -9,7 +9,7 @@ use skein_crdt_state::ObjectKey;
 use skein_model::objects::inter_pod::{InterPod, Replica};
 use skein_model::objects::needs::PodNeeds;
 
-use super::{Leaving, Room, index_of, uses_resources};
+use super::{ClusterCapacity, Leaving, index_of, uses_resources};
 use crate::view::{OwnerlessPodView, PodSetView, PodView, View, WorkloadView};
 
 /// Pods of the view that ask for the same.
@@ -122,7 +122,7 @@ fn has_terms(pod: &InterPod) -> bool {
     pod.affinity_terms().next().is_some()
 }
 
-impl<'a> Room<'a> {
+impl<'a> ClusterCapacity<'a> {
     pub(super) fn is_leaving(&self, key: &ObjectKey) -> bool {
         self.existing.leaving.get_or_init(|| self.leaving.iter().map(|leaving| leaving.key).collect()).contains(key)
     }

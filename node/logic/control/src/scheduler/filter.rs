@@ -7,7 +7,7 @@ use skein_model::objects::taint::{Effect, Taint};
 use skein_model::release::Feature;
 use skein_values::shares::Protocol;
 
-use super::NodeRoom;
+use super::NodeCapacity;
 use crate::view::NodeView;
 
 /// Why a node is infeasible.
@@ -78,15 +78,15 @@ impl FilterReason<'_> {
 }
 
 /// The first reason why a node will not do, in the order in which they are cheap to find and useful to know.
-pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<FilterReason<'a>> {
-    let node = room.node;
-    if !room.is_open && node.observes {
+pub(crate) fn refusal<'a>(capacity: &NodeCapacity<'a>, needs: &'a PodNeeds) -> Option<FilterReason<'a>> {
+    let node = capacity.node;
+    if !capacity.is_open && node.observes {
         return Some(FilterReason::Observes);
     }
-    if !room.is_open && node.lost {
+    if !capacity.is_open && node.lost {
         return Some(FilterReason::Unreachable);
     }
-    if !room.is_open && !node.is_ready() {
+    if !capacity.is_open && !node.is_ready() {
         return Some(FilterReason::NotReady);
     }
     if let Some(feature) = needs.newer_feature.filter(|_| !node.features.has(Feature::Sidecars)) {
@@ -108,13 +108,13 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Fi
         // As in Kubernetes, `nodeName` bypasses scheduling. The node still runs its own admission.
         return (*needs.node_name != *node.name).then_some(FilterReason::NodeName);
     }
-    if !room.is_open && node.unschedulable {
+    if !capacity.is_open && node.unschedulable {
         return Some(FilterReason::Unschedulable);
     }
     if let Some(reason) = unselected(node, needs) {
         return Some(reason);
     }
-    if let Some(known) = room.architectures
+    if let Some(known) = capacity.architectures
         && let Some(image) = needs
             .images
             .iter()
@@ -125,18 +125,18 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Fi
     if let Some(protocol) = needs.shares.iter().find(|protocol| !node.can_mount(**protocol)) {
         return Some(FilterReason::CannotMount(*protocol));
     }
-    if let Some(taint) = untolerated(room, needs) {
+    if let Some(taint) = untolerated(capacity, needs) {
         return Some(FilterReason::Taint(taint));
     }
-    if let Some(port) = needs.host_ports.iter().find(|port| room.used.ports().any(|taken| taken.collides(port))) {
+    if let Some(port) = needs.host_ports.iter().find(|port| capacity.used.ports().any(|taken| taken.collides(port))) {
         return Some(FilterReason::HostPort(port.port));
     }
-    if room.used.pods() >= room.max_pods {
+    if capacity.used.pods() >= capacity.max_pods {
         return Some(FilterReason::TooManyPods);
     }
     // Last, so that a node which is refused for this alone is known to fit otherwise.
-    resources(room, needs)
-        .or_else(|| if room.is_open { None } else { node.fault_against(needs).map(FilterReason::Unfit) })
+    resources(capacity, needs)
+        .or_else(|| if capacity.is_open { None } else { node.fault_against(needs).map(FilterReason::Unfit) })
 }
 
 /// Why a node is not among those that the pod selects.
@@ -167,8 +167,8 @@ fn missing<'a>(node: &NodeView, needs: &'a PodNeeds) -> Option<&'a str> {
     node.offer.lacks(&Amounts::new(), &needs.other)
 }
 
-pub(super) fn untolerated<'a>(room: &NodeRoom<'a>, needs: &PodNeeds) -> Option<&'a Taint> {
-    if room.is_open { None } else { repelling(room.node, needs) }
+pub(super) fn untolerated<'a>(capacity: &NodeCapacity<'a>, needs: &PodNeeds) -> Option<&'a Taint> {
+    if capacity.is_open { None } else { repelling(capacity.node, needs) }
 }
 
 fn repelling<'a>(node: &'a NodeView, needs: &PodNeeds) -> Option<&'a Taint> {
@@ -179,21 +179,22 @@ fn repelling<'a>(node: &'a NodeView, needs: &PodNeeds) -> Option<&'a Taint> {
     node.taints.iter().map(|(taint, _)| taint).find(repels)
 }
 
-fn resources<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<FilterReason<'a>> {
-    if needs.cpu_millis > 0 && needs.cpu_millis > room.cpu_millis.saturating_sub(room.used.cpu_millis()) {
+fn resources<'a>(capacity: &NodeCapacity<'a>, needs: &'a PodNeeds) -> Option<FilterReason<'a>> {
+    if needs.cpu_millis > 0 && needs.cpu_millis > capacity.cpu_millis.saturating_sub(capacity.used.cpu_millis()) {
         return Some(FilterReason::Cpu);
     }
-    if needs.memory_bytes > 0 && needs.memory_bytes > room.memory_bytes.saturating_sub(room.used.memory_bytes()) {
+    if needs.memory_bytes > 0 && needs.memory_bytes > capacity.memory_bytes.saturating_sub(capacity.used.memory_bytes())
+    {
         return Some(FilterReason::Memory);
     }
     if needs.storage_bytes > 0
-        && room.node.storage_bytes.is_some_and(|all| needs.storage_bytes > room.used.storage_left(all))
+        && capacity.node.storage_bytes.is_some_and(|all| needs.storage_bytes > capacity.used.storage_left(all))
     {
         return Some(FilterReason::Storage);
     }
     if needs.other.is_empty() {
         return None;
     }
-    let in_use = || room.node.offer.lacks(&room.used.other(), &needs.other).map(FilterReason::InUse);
-    missing(room.node, needs).map(FilterReason::Resource).or_else(in_use)
+    let in_use = || capacity.node.offer.lacks(&capacity.used.other(), &needs.other).map(FilterReason::InUse);
+    missing(capacity.node, needs).map(FilterReason::Resource).or_else(in_use)
 }

@@ -7,24 +7,24 @@ use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{NOT_READY, UNREACHABLE};
 use skein_values::wording::NO_FREE_PORTS;
 
-use super::{FilterReason, NodeRoom};
+use super::{FilterReason, NodeCapacity};
 
 /// The most nodes detailed in a message; a summary covers all.
 const MAX_DETAILS: usize = 8;
 
 /// `0/5 nodes are available: 2 Insufficient cpu, ...` as in Kubernetes, then each node in turn.
 pub(super) fn explain<'a>(
-    verdicts: impl Iterator<Item = (&'a NodeRoom<'a>, Option<FilterReason<'a>>)>,
+    verdicts: impl Iterator<Item = (&'a NodeCapacity<'a>, Option<FilterReason<'a>>)>,
     needs: &PodNeeds,
 ) -> String {
     let (mut all, mut fitting) = (0, 0);
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut details = Vec::new();
     let (mut rooms, mut lacking) = (Vec::new(), None);
-    for (room, refusal) in verdicts {
+    for (capacity, refusal) in verdicts {
         all += 1;
         if !needs.other.is_empty() {
-            rooms.push(room);
+            rooms.push(capacity);
         }
         if let Some(FilterReason::Resource(name) | FilterReason::InUse(name)) = refusal {
             lacking = Some(name);
@@ -35,7 +35,7 @@ pub(super) fn explain<'a>(
         };
         *counts.entry(reason(&refusal)).or_default() += 1;
         if details.len() < MAX_DETAILS {
-            details.push(format!("{}: {}", room.node.name, detail(room, &refusal, needs)));
+            details.push(format!("{}: {}", capacity.node.name, detail(capacity, &refusal, needs)));
         }
     }
     if all == 0 {
@@ -53,32 +53,32 @@ pub(super) fn explain<'a>(
 }
 
 /// Says who has a resource, unless a node has enough of it free.
-pub(super) fn none_free(rooms: &[&NodeRoom<'_>], name: &str, needs: &PodNeeds) -> Option<String> {
+pub(super) fn none_free(rooms: &[&NodeCapacity<'_>], name: &str, needs: &PodNeeds) -> Option<String> {
     let wanted: Amounts = [(name.to_owned(), *needs.other.get(name)?)].into();
     let mut sentence = format!("Now no machine has a free {name}");
-    for (n, room) in rooms.iter().filter(|room| room.node.offer.total(name) > 0).enumerate() {
-        if !room.node.lost {
-            room.node.offer.lacks(&room.used.other(), &wanted)?;
+    for (n, capacity) in rooms.iter().filter(|capacity| capacity.node.offer.total(name) > 0).enumerate() {
+        if !capacity.node.lost {
+            capacity.node.offer.lacks(&capacity.used.other(), &wanted)?;
         }
-        let count = match room.node.offer.total(name) {
+        let count = match capacity.node.offer.total(name) {
             1 => "one".to_owned(),
             total => total.to_string(),
         };
-        let state = if room.node.lost { ", but is unreachable".to_owned() } else { used_by(room, name) };
+        let state = if capacity.node.lost { ", but is unreachable".to_owned() } else { used_by(capacity, name) };
         if n < MAX_DETAILS {
-            sentence += &format!("; {} has {count}{state}", room.node.name);
+            sentence += &format!("; {} has {count}{state}", capacity.node.name);
         }
     }
     Some(sentence + ".")
 }
 
-fn used_by(room: &NodeRoom<'_>, name: &str) -> String {
-    let users: Vec<&str> = room.node.offer.users(name).into_iter().take(MAX_DETAILS).collect();
+fn used_by(capacity: &NodeCapacity<'_>, name: &str) -> String {
+    let users: Vec<&str> = capacity.node.offer.users(name).into_iter().take(MAX_DETAILS).collect();
     if users.is_empty() { String::new() } else { format!(", used by {}", users.join(", ")) }
 }
 
 /// Why a node will not do, with the numbers.
-pub(super) fn detail(room: &NodeRoom<'_>, reason: &FilterReason<'_>, needs: &PodNeeds) -> String {
+pub(super) fn detail(room: &NodeCapacity<'_>, reason: &FilterReason<'_>, needs: &PodNeeds) -> String {
     let capacity = &room.node.capacity;
     let domain = |key: &str| format!("{key}={}", room.node.labels.get(key).map_or("", String::as_str));
     match reason {

@@ -12,7 +12,7 @@ use skein_model::slot::PodName;
 
 use super::existing::{ExistingPod, Group};
 use super::topology::Topology;
-use super::{Ask, NodeRoom, Room, filter};
+use super::{Ask, ClusterCapacity, NodeCapacity, filter};
 use crate::view::{OwnerlessPodView, PodView};
 
 /// How many nodes on which preemption would help are compared. More are looked at only while each breaks a budget.
@@ -92,12 +92,12 @@ fn can_be_preempted(group: &Group<'_>) -> bool {
     }
 }
 
-impl<'a> Room<'a> {
-    /// Places a pod for which [`Room::place`] found no node by evicting pods of lower priority: the node and these. `None`: it may
+impl<'a> ClusterCapacity<'a> {
+    /// Places a pod for which [`ClusterCapacity::place`] found no node by evicting pods of lower priority: the node and these. `None`: it may
     /// not, or that would not help, and nothing has changed. Pods that this room has placed are never evicted.
     pub fn preempt(&mut self, ask: &Ask<'_>) -> Option<(NodeId, Vec<Victim<'a>>)> {
         let priority = self.view.policies.priorities.of_pod(ask.needs);
-        let is_futile = |room: &Self| ask.only.is_none() && room.preemption.futile.contains(ask.group);
+        let is_futile = |capacity: &Self| ask.only.is_none() && capacity.preemption.futile.contains(ask.group);
         if !priority.preempts || priority.value <= self.lowest_priority() || is_futile(self) {
             return None;
         }
@@ -129,7 +129,7 @@ impl<'a> Room<'a> {
     /// The best candidate. Its victims are taken off their budgets, and are not chosen again.
     fn choose_victims(&mut self, ask: &Ask<'_>, priority: i64) -> Option<Candidate<'a>> {
         // A leader that has just started hears in a moment of room that it does not know yet, and an eviction cannot be taken back.
-        if self.nodes.iter().any(|room| !room.node.lost && !room.node.reported) {
+        if self.nodes.iter().any(|capacity| !capacity.node.lost && !capacity.node.reported) {
             return None;
         }
         let mut topology = Topology::of(self, ask.needs, ask.index);
@@ -160,15 +160,17 @@ impl<'a> Room<'a> {
 }
 
 impl<'a> Preemptible<'a> {
-    fn of(room: &Room<'a>) -> Self {
-        let (view, budgets) = (room.view, &room.view.policies.budgets);
-        let (mut by_node, mut budgets_of) = (vec![Vec::new(); room.nodes.len()], Vec::new());
+    fn of(capacity: &ClusterCapacity<'a>) -> Self {
+        let (view, budgets) = (capacity.view, &capacity.view.policies.budgets);
+        let (mut by_node, mut budgets_of) = (vec![Vec::new(); capacity.nodes.len()], Vec::new());
         // For each budget how its pods do, and the workload whose wanted pods were counted last.
         let mut counts: Vec<(Counted, Option<&ObjectKey>)> = vec![Default::default(); budgets.len()];
         for (number, group) in Group::all(view).enumerate() {
             let (template, priority) = (&group.needs().inter_pod, view.policies.priorities.of_pod(group.needs()).value);
             if can_be_preempted(&group) {
-                room.pods_of(group).for_each(|(pod, node)| by_node[node].push(Ranked { pod, priority, group: number }));
+                capacity
+                    .pods_of(group)
+                    .for_each(|(pod, node)| by_node[node].push(Ranked { pod, priority, group: number }));
             }
             let selecting = (0..budgets.len())
                 .filter(|i| budgets[*i].0 == template.namespace && budgets[*i].1.may_select(template));
@@ -180,7 +182,8 @@ impl<'a> Preemptible<'a> {
                     group.places().filter(|(_, index, _)| budgets[*i].1.selects_pod(template.replica(*index)))
                 {
                     counted.all += 1;
-                    counted.serving += u32::from(pod.is_some_and(|pod| view.is_ready(pod)) && !room.is_leaving(key));
+                    counted.serving +=
+                        u32::from(pod.is_some_and(|pod| view.is_ready(pod)) && !capacity.is_leaving(key));
                     // A workload without a replica count wants the pods that it has.
                     if last.replace(workload) != Some(workload) || wanted == 0 {
                         counted.wanted = counted.wanted.saturating_add(wanted.max(1));
@@ -194,17 +197,17 @@ impl<'a> Preemptible<'a> {
     }
 
     /// The budgets that would have one healthy pod fewer without this one.
-    fn budgets(&self, room: &Room<'_>, ranked: &Ranked<'_>) -> Vec<usize> {
-        let (view, pod) = (room.view, &ranked.pod);
+    fn budgets(&self, capacity: &ClusterCapacity<'_>, ranked: &Ranked<'_>) -> Vec<usize> {
+        let (view, pod) = (capacity.view, &ranked.pod);
         let counts = |i: &usize| view.is_ready(pod.view) && view.policies.budgets[*i].1.selects_pod(pod.replica());
         self.budgets_of[ranked.group].iter().copied().filter(counts).collect()
     }
 
     /// For each of some pods whether it would break a budget if it went, after those before it.
-    fn violations(&self, room: &Room<'_>, pods: &[Ranked<'_>]) -> Vec<bool> {
+    fn violations(&self, capacity: &ClusterCapacity<'_>, pods: &[Ranked<'_>]) -> Vec<bool> {
         let mut taken: BTreeMap<usize, u32> = BTreeMap::new();
         let violates = |pod| {
-            let budgets = self.budgets(room, pod);
+            let budgets = self.budgets(capacity, pod);
             budgets.iter().for_each(|budget| *taken.entry(*budget).or_default() += 1);
             budgets.iter().any(|budget| taken[budget] > self.allowed[*budget])
         };
@@ -215,7 +218,7 @@ impl<'a> Preemptible<'a> {
     /// protect, and the more important before the less. `topology` is afterwards as it was.
     fn candidate(
         &self,
-        room: &Room<'a>,
+        capacity: &ClusterCapacity<'a>,
         node: usize,
         needs: &PodNeeds,
         priority: i64,
@@ -226,7 +229,7 @@ impl<'a> Preemptible<'a> {
         if lower.is_empty() {
             return None;
         }
-        let mut trial = Trial { room, node, host: room.nodes[node].clone(), topology };
+        let mut trial = Trial { capacity, node, host: capacity.nodes[node].clone(), topology };
         lower.iter().for_each(|ranked| trial.remove(&ranked.pod));
         if !trial.fits(needs) {
             lower.iter().for_each(|ranked| trial.add(&ranked.pod));
@@ -234,7 +237,7 @@ impl<'a> Preemptible<'a> {
         }
         // Allowed disruptions are spent on the least important pods.
         lower.sort_by_key(Ranked::importance);
-        let mut in_turn: Vec<(bool, Ranked<'a>)> = self.violations(room, &lower).into_iter().zip(lower).collect();
+        let mut in_turn: Vec<(bool, Ranked<'a>)> = self.violations(capacity, &lower).into_iter().zip(lower).collect();
         in_turn.sort_by_key(|(is_protected, _)| *is_protected);
         let mut victims = Vec::new();
         for (_, ranked) in in_turn.into_iter().rev() {
@@ -245,14 +248,14 @@ impl<'a> Preemptible<'a> {
             }
         }
         victims.iter().for_each(|ranked| trial.add(&ranked.pod));
-        let violations = self.violations(room, &victims).into_iter().filter(|violates| *violates).count();
+        let violations = self.violations(capacity, &victims).into_iter().filter(|violates| *violates).count();
         Some(Candidate { node, victims, violations })
     }
 
-    fn remove(&mut self, room: &Room<'_>, chosen: &Candidate<'_>) {
+    fn remove(&mut self, capacity: &ClusterCapacity<'_>, chosen: &Candidate<'_>) {
         for victim in &chosen.victims {
             self.by_node[chosen.node].retain(|other| other.pod.key != victim.pod.key);
-            for budget in self.budgets(room, victim) {
+            for budget in self.budgets(capacity, victim) {
                 self.allowed[budget] = self.allowed[budget].saturating_sub(1);
             }
         }
@@ -261,21 +264,21 @@ impl<'a> Preemptible<'a> {
 
 /// A node as it would be without some pods.
 struct Trial<'a, 'b> {
-    room: &'b Room<'a>,
+    capacity: &'b ClusterCapacity<'a>,
     node: usize,
-    host: NodeRoom<'a>,
+    host: NodeCapacity<'a>,
     topology: &'b mut Topology,
 }
 
 impl Trial<'_, '_> {
     fn add(&mut self, pod: &ExistingPod<'_>) {
         self.host.used.add(pod.group.needs());
-        self.topology.count(self.room, pod.replica(), self.node, 1);
+        self.topology.count(self.capacity, pod.replica(), self.node, 1);
     }
 
     fn remove(&mut self, pod: &ExistingPod<'_>) {
         self.host.used.remove(pod.group.needs());
-        self.topology.count(self.room, pod.replica(), self.node, -1);
+        self.topology.count(self.capacity, pod.replica(), self.node, -1);
     }
 
     fn fits(&self, needs: &PodNeeds) -> bool {

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{Effect, Taint};
 
-use super::NodeRoom;
+use super::NodeCapacity;
 use super::topology::Preference;
 use crate::hash::mix;
 use crate::view::images::RequiredImages;
@@ -56,7 +56,7 @@ impl NodeScore {
 /// How a node stands for pods that ask for `needs` and run the images in `required`, when so many of their group and of their
 /// workload are there already.
 pub(super) fn standing(
-    room: &NodeRoom<'_>,
+    capacity: &NodeCapacity<'_>,
     needs: &PodNeeds,
     required: &RequiredImages,
     of_group: u32,
@@ -66,15 +66,15 @@ pub(super) fn standing(
         taint.effect == Effect::PreferNoSchedule
             && !needs.tolerations.iter().any(|toleration| toleration.covers(&taint.key, &taint.value, taint.effect))
     };
-    let left = room.used.left_with(needs, room.cpu_millis, room.memory_bytes);
-    let images = required.bytes_on(&room.images).min(LARGE_IMAGES_BYTES);
-    let taints = || room.node.taints.iter().map(|(taint, _)| taint);
+    let left = capacity.used.left_with(needs, capacity.cpu_millis, capacity.memory_bytes);
+    let images = required.bytes_on(&capacity.images).min(LARGE_IMAGES_BYTES);
+    let taints = || capacity.node.taints.iter().map(|(taint, _)| taint);
     NodeScore {
-        isolates: room.node.isolates(needs),
-        blocking_taints: if room.is_open { 0 } else { taints().filter(repelling).count() },
+        isolates: capacity.node.isolates(needs),
+        blocking_taints: if capacity.is_open { 0 } else { taints().filter(repelling).count() },
         site: 0,
         of_group,
-        preference: Reverse(needs.node_affinity.preference(&room.node.name, &room.node.labels)),
+        preference: Reverse(needs.node_affinity.preference(&capacity.node.name, &capacity.node.labels)),
         of_workload,
         room_and_images: Reverse(left / 10 + 10 * images / LARGE_IMAGES_BYTES),
     }

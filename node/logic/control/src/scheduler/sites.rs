@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use skein_gossip::NodeId;
 
-use super::{Ask, NodeRoom};
+use super::{Ask, NodeCapacity};
 use crate::view::{PodView, View, uses_resources};
 
 /// A site's nodes that roam, or those that do not.
@@ -40,7 +40,7 @@ impl<'a> SiteRanking<'a> {
     }
 
     /// The rank of each of the `fitting` nodes, by its number; lowest wins. Empty if all are alike.
-    pub(super) fn ranks(&self, nodes: &[NodeRoom<'a>], fitting: &[usize], ask: &Ask<'_>) -> BTreeMap<usize, usize> {
+    pub(super) fn ranks(&self, nodes: &[NodeCapacity<'a>], fitting: &[usize], ask: &Ask<'_>) -> BTreeMap<usize, usize> {
         let Some(counts) = &self.0 else { return BTreeMap::new() };
         let mut classes: BTreeMap<Class<'_>, (u32, Vec<usize>)> = BTreeMap::new();
         for i in fitting {

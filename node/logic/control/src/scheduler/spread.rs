@@ -9,7 +9,7 @@ use skein_model::objects::inter_pod::{Replica, SpreadConstraint};
 use skein_model::objects::needs::PodNeeds;
 
 use super::domains::Counts;
-use super::{FilterReason, Room, filter};
+use super::{ClusterCapacity, FilterReason, filter};
 
 /// The pods that a constraint selects, by domain.
 #[derive(Debug)]
@@ -30,13 +30,18 @@ pub(super) struct Spread {
 
 impl Spread {
     /// With no pod counted yet.
-    pub(super) fn new(room: &Room<'_>, needs: &PodNeeds, pod: Replica<'_>, constraint: &SpreadConstraint) -> Self {
+    pub(super) fn new(
+        capacity: &ClusterCapacity<'_>,
+        needs: &PodNeeds,
+        pod: Replica<'_>,
+        constraint: &SpreadConstraint,
+    ) -> Self {
         let alike = pod.of.spread.iter().filter(|other| other.is_required == constraint.is_required);
-        let all_keys: Vec<_> = alike.map(|other| room.domains(&other.term.topology_key)).collect();
-        let domains = room.domains(&constraint.term.topology_key);
+        let all_keys: Vec<_> = alike.map(|other| capacity.domains(&other.term.topology_key)).collect();
+        let domains = capacity.domains(&constraint.term.topology_key);
         let (mut known, mut ready) = (vec![false; domains.count], vec![false; domains.count]);
-        let mut eligible = vec![false; room.nodes.len()];
-        for (i, node) in room.nodes.iter().enumerate() {
+        let mut eligible = vec![false; capacity.nodes.len()];
+        for (i, node) in capacity.nodes.iter().enumerate() {
             let is_tainted = || node.node.unschedulable || filter::untolerated(node, needs).is_some();
             let is_left_out = node.node.observes
                 || all_keys.iter().any(|domains| domains.of_node[i].is_none())
@@ -50,11 +55,11 @@ impl Spread {
         }
         let [known, ready] = [known, ready].map(|domains| domains.into_iter().filter(|is| *is).count());
         Spread {
-            counts: Counts::new(room, &constraint.term.topology_key),
+            counts: Counts::new(capacity, &constraint.term.topology_key),
             eligible,
             domains_with: [(0, ready)].into(),
             lacks_domains: known < constraint.min_domains,
-            selects_itself: constraint.term.selects(pod, pod, &room.view.policies.namespaces),
+            selects_itself: constraint.term.selects(pod, pod, &capacity.view.policies.namespaces),
             max_skew: constraint.is_required.then_some(constraint.max_skew),
             weight: (ready + 2).ilog2().into(),
         }

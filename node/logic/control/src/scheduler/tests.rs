@@ -13,7 +13,7 @@ use skein_model::objects::taint::Taint;
 use skein_model::release::{Feature, Features};
 use skein_model::runtime::Capacity;
 
-use super::{Ask, Room};
+use super::{Ask, ClusterCapacity};
 use crate::view::images::{Architectures, Images};
 use crate::view::used::Used;
 use crate::view::{NodeView, Policies, Release, View};
@@ -108,12 +108,12 @@ fn asks(resources: Value) -> PodNeeds {
 
 /// Places so many pods of one group; the names of the nodes, or the message of the first that was refused.
 fn place(view: &View, needs: &PodNeeds, count: usize) -> Result<Vec<String>, Arc<str>> {
-    let mut room = Room::new(view, Vec::new());
-    place_in(&mut room, view, "web", needs, count)
+    let mut capacity = ClusterCapacity::new(view, Vec::new());
+    place_in(&mut capacity, view, "web", needs, count)
 }
 
 fn place_in(
-    room: &mut Room<'_>,
+    capacity: &mut ClusterCapacity<'_>,
     view: &View,
     of: &str,
     needs: &PodNeeds,
@@ -133,7 +133,7 @@ fn place_in(
                 only: None,
                 data_nodes: None,
             };
-            room.place(&ask).map(|id| view.node_name(&id)).ok_or_else(|| room.why_not(&ask))
+            capacity.place(&ask).map(|id| view.node_name(&id)).ok_or_else(|| capacity.why_not(&ask))
         })
         .collect()
 }
@@ -188,11 +188,11 @@ fn pods_go_where_their_affinity_wants_them() {
 #[test]
 fn single_pods_of_many_workloads_are_spread_by_room() {
     let view = view((0..4).map(node));
-    let mut room = Room::new(&view, Vec::new());
+    let mut capacity = ClusterCapacity::new(&view, Vec::new());
     let needs = asks(json!({"cpu": "900m", "memory": "1Gi"}));
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for n in 0..16 {
-        for node in place_in(&mut room, &view, &format!("w{n}"), &needs, 1).unwrap_or_default() {
+        for node in place_in(&mut capacity, &view, &format!("w{n}"), &needs, 1).unwrap_or_default() {
             *counts.entry(node).or_default() += 1;
         }
     }
@@ -284,7 +284,7 @@ fn an_observer_gets_no_pod_whatever_the_pod_asks_for() {
     for asked in [json!({"nodeName": "n1"}), json!({"nodeSelector": {"disk": "ssd"}})] {
         let asked = pod(asked);
         assert!(place(&view, &asked, 1).is_err());
-        assert!(Room::new(&view, Vec::new()).explain(&asked, 0).contains("1 node(s) were observers"));
+        assert!(ClusterCapacity::new(&view, Vec::new()).explain(&asked, 0).contains("1 node(s) were observers"));
     }
 }
 
@@ -317,7 +317,7 @@ fn two_pods_that_want_one_host_port_never_share_a_node() {
 fn a_pod_that_failed_on_a_node_goes_back_there_only_if_no_other_will_do() {
     let view = view([node(0), node(1)]);
     let (group, needs) = (group("web"), pod(json!({})));
-    let avoid = |room: &mut Room<'_>, avoid| {
+    let avoid = |capacity: &mut ClusterCapacity<'_>, avoid| {
         let ask = Ask {
             name: "x",
             index: 0,
@@ -328,10 +328,10 @@ fn a_pod_that_failed_on_a_node_goes_back_there_only_if_no_other_will_do() {
             only: None,
             data_nodes: None,
         };
-        room.place(&ask).map(|id| view.node_name(&id)).unwrap_or_default()
+        capacity.place(&ask).map(|id| view.node_name(&id)).unwrap_or_default()
     };
-    assert_eq!(avoid(&mut Room::new(&view, Vec::new()), node(0).id), "n1");
-    assert_eq!(avoid(&mut Room::new(&view, Vec::new()), node(1).id), "n0");
+    assert_eq!(avoid(&mut ClusterCapacity::new(&view, Vec::new()), node(0).id), "n1");
+    assert_eq!(avoid(&mut ClusterCapacity::new(&view, Vec::new()), node(1).id), "n0");
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn a_pod_stays_with_its_data_unless_it_names_another_machine() {
             only: None,
             data_nodes,
         };
-        Room::new(&view, Vec::new()).place(&ask)
+        ClusterCapacity::new(&view, Vec::new()).place(&ask)
     };
     assert_eq!(place(json!({})), Some(node(0).id));
     assert_eq!(place(json!({"nodeSelector": {"kubernetes.io/hostname": "n1"}})), Some(node(1).id));
@@ -377,8 +377,8 @@ fn a_node_gets_no_pod_whose_image_it_cannot_run() {
     let mut view = view([on(1, "arm64"), on(2, "amd64")]);
     let built = BTreeMap::from([("web:latest".to_owned(), BTreeSet::from(["amd64".to_owned()]))]);
     view.policies.architectures = Arc::new(Architectures::of([built]));
-    let room = Room::new(&view, Vec::new());
-    let explain = |image: &str| room.explain(&pod(json!({"containers": [{"name": "c", "image": image}]})), 0);
+    let free = ClusterCapacity::new(&view, Vec::new());
+    let explain = |image: &str| free.explain(&pod(json!({"containers": [{"name": "c", "image": image}]})), 0);
     let refused = explain("docker.io/library/web");
     assert!(refused.starts_with("1/2") && refused.contains("is not built for its architecture, arm64"), "{refused}");
     assert!(explain("other").starts_with("2/2"));
@@ -387,21 +387,21 @@ fn a_node_gets_no_pod_whose_image_it_cannot_run() {
 #[test]
 fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
     let view = view([NodeView { features: Features::before(Feature::Sidecars), ..node(1) }, node(2)]);
-    let room = Room::new(&view, Vec::new());
+    let capacity = ClusterCapacity::new(&view, Vec::new());
     for (feature, spec) in [
         ("sidecars", json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}]})),
         ("readiness gates", json!({"readinessGates": [{"conditionType": "a"}]})),
         ("NFS volumes", json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]})),
         ("persistent volumes", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]})),
     ] {
-        let explanation = room.explain(&pod(spec), 0);
+        let explanation = capacity.explain(&pod(spec), 0);
         assert!(
             explanation.starts_with("1/2")
                 && explanation.contains(&format!("n1: its release of skein has no {feature}")),
             "{explanation}"
         );
     }
-    assert_eq!(room.explain(&pod(json!({})), 0), "2/2 nodes are available.");
+    assert_eq!(capacity.explain(&pod(json!({})), 0), "2/2 nodes are available.");
 }
 
 #[test]
@@ -409,7 +409,7 @@ fn an_older_node_gets_no_pod_with_the_clusters_socket() {
     let view = view([NodeView { features: Features::before(Feature::ClusterSocket), ..node(1) }, node(2)]);
     let annotations = json!({"skein.dev/engine": r#"{"a": {"clusterSocket": "/s"}}"#});
     let pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "a"}]}});
-    let explanation = Room::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
+    let explanation = ClusterCapacity::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
     assert!(explanation.contains("[n1: its release of skein has no clusterSocket; upgrade it]"), "{explanation}");
 }
 
@@ -417,7 +417,7 @@ fn an_older_node_gets_no_pod_with_the_clusters_socket() {
 fn a_node_before_the_third_release_gets_no_pod_whose_annotations_it_would_ignore() {
     let view = view([NodeView { features: Features::before(Feature::EngineOptions), ..node(1) }, node(2)]);
     let pod = json!({"metadata": {"annotations": {"skein.dev/engine": "{}"}}, "spec": {"containers": [{"name": "a"}]}});
-    let explanation = Room::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
+    let explanation = ClusterCapacity::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
     assert!(explanation.contains("[n1: its release of skein has no skein.dev/engine; upgrade it]"), "{explanation}");
 }
 
@@ -430,7 +430,8 @@ fn a_share_is_not_given_to_an_earlier_release_nor_to_a_node_that_cannot_mount_it
         node(3),
     ]);
     let csi = json!({"driver": "smb.csi.k8s.io", "volumeAttributes": {"source": "//nas/films"}});
-    let explanation = Room::new(&view, Vec::new()).explain(&pod(json!({"volumes": [{"name": "v", "csi": csi}]})), 0);
+    let explanation =
+        ClusterCapacity::new(&view, Vec::new()).explain(&pod(json!({"volumes": [{"name": "v", "csi": csi}]})), 0);
     for phrase in ["1/3 nodes", "n1: its release of skein has no csi volumes", "n2: it cannot mount SMB"] {
         assert!(explanation.contains(phrase), "{explanation}");
     }
@@ -451,7 +452,7 @@ fn a_node_without_the_pod_network_gets_only_pods_that_do_not_miss_it_or_fit_nowh
 fn a_node_that_can_keep_no_copies_says_what_it_needs() {
     let mut view = view([node(1), node(2), node(3)]);
     view.policies.copy_hosts = Arc::new([node(1).id, node(2).id].into());
-    let explanation = Room::new(&view, Vec::new()).explain_among(&pod(json!({})), 0, &[node(1).id].into());
+    let explanation = ClusterCapacity::new(&view, Vec::new()).explain_among(&pod(json!({})), 0, &[node(1).id].into());
     for phrase in
         ["n2: the pod's data is on another node", "n3: it has none of the pod's volumes, and replicated ones need"]
     {
@@ -465,7 +466,7 @@ fn ephemeral_storage_counts_on_nodes_that_report_it() {
     let [mut taken, free] = [1, 2].map(|n| NodeView { storage_bytes: Some(3 << 30), ..node(n) });
     taken.used.add(&needs);
     let view = view([taken, free, node(3)]);
-    let explanation = Room::new(&view, Vec::new()).explain(&needs, 0);
+    let explanation = ClusterCapacity::new(&view, Vec::new()).explain(&needs, 0);
     assert!(explanation.starts_with("2/3 nodes are available: 1 Insufficient ephemeral-storage."), "{explanation}");
     assert!(explanation.contains("n1: 2048Mi ephemeral-storage asked for, 1024Mi of 3072Mi free"), "{explanation}");
 }
@@ -479,6 +480,6 @@ fn among_the_nodes_with_its_data_a_pod_gets_the_one_that_it_prefers() {
     let needs = &pod(json!({"affinity": {"nodeAffinity": preferred}}));
     let group = &group("db");
     let ask = Ask { name: "db", index: 0, needs, group, workload: group, avoid: None, only: None, data_nodes: None };
-    let best = Room::new(&view, Vec::new()).best_among(&[node(1).id, node(2).id].into(), &ask);
+    let best = ClusterCapacity::new(&view, Vec::new()).best_among(&[node(1).id, node(2).id].into(), &ask);
     assert_eq!(best, Some(node(2).id));
 }

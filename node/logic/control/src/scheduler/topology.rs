@@ -10,7 +10,7 @@ use skein_model::objects::needs::PodNeeds;
 
 use super::domains::Counts;
 use super::spread::Spread;
-use super::{FilterReason, Room};
+use super::{ClusterCapacity, FilterReason};
 
 /// How much an existing pod's required affinity draws the pods that it selects: Kubernetes' `hardPodAffinityWeight`.
 const REQUIRED_AFFINITY_WEIGHT: i64 = 1;
@@ -45,12 +45,12 @@ pub(super) struct Preference {
 
 impl Topology {
     /// Counts for the pod of a slot with this number.
-    pub(super) fn of(room: &Room<'_>, needs: &PodNeeds, index: u32) -> Self {
+    pub(super) fn of(capacity: &ClusterCapacity<'_>, needs: &PodNeeds, index: u32) -> Self {
         // `nodeName` bypasses scheduling.
         let is_scheduled = !needs.node_name.is_empty();
         let pod = if is_scheduled { Arc::default() } else { needs.inter_pod.clone() };
-        let (own, namespaces) = (pod.replica(index), &room.view.policies.namespaces);
-        let counts = |term: &Term| Counts::new(room, &term.topology_key);
+        let (own, namespaces) = (pod.replica(index), &capacity.view.policies.namespaces);
+        let counts = |term: &Term| Counts::new(capacity, &term.topology_key);
         let mut topology = Topology {
             pod: pod.clone(),
             index,
@@ -58,12 +58,12 @@ impl Topology {
             has_affinity_to_itself: pod.affinity.iter().all(|term| term.selects(own, own, namespaces)),
             anti_affinity: pod.anti_affinity.iter().map(counts).collect(),
             preferred: pod.preferred.iter().map(|(_, term)| counts(term)).collect(),
-            spread: pod.spread.iter().map(|constraint| Spread::new(room, needs, own, constraint)).collect(),
+            spread: pod.spread.iter().map(|constraint| Spread::new(capacity, needs, own, constraint)).collect(),
             existing_anti_affinity: BTreeMap::new(),
             existing_preferred: BTreeMap::new(),
         };
         if !is_scheduled {
-            room.visit_related(own, |other, node| topology.count(room, other, node, 1));
+            capacity.visit_related(own, |other, node| topology.count(capacity, other, node, 1));
         }
         topology
     }
@@ -76,14 +76,14 @@ impl Topology {
     }
 
     /// Adds a pod to a node's counts (`change` is 1), or removes one (-1).
-    pub(super) fn count(&mut self, room: &Room<'_>, other: Replica<'_>, node: usize, change: i64) {
+    pub(super) fn count(&mut self, capacity: &ClusterCapacity<'_>, other: Replica<'_>, node: usize, change: i64) {
         let (own, namespaces, host) =
-            (self.pod.replica(self.index), &room.view.policies.namespaces, room.nodes[node].node);
+            (self.pod.replica(self.index), &capacity.view.policies.namespaces, capacity.nodes[node].node);
         let selects_other = |term: &Term| term.selects(own, other, namespaces);
         let count_existing = |by_key: &mut BTreeMap<String, Counts>, term: &Term, weight: i64| {
             if term.selects(other, own, namespaces) {
                 let key = &term.topology_key;
-                by_key.entry(key.clone()).or_insert_with(|| Counts::new(room, key)).add(node, weight * change);
+                by_key.entry(key.clone()).or_insert_with(|| Counts::new(capacity, key)).add(node, weight * change);
             }
         };
         // An unreplaced pod on a lost node may still run, so anti-affinity to it still applies.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use skein_crdt_state::store::Replaced;
 use skein_crdt_state::{Envelope, Kind, Message, ObjectKey, Store};
-use skein_retention::{Fate, Position, Room, Tombstone, fate};
+use skein_retention::{Fate, Position, SpacePressure, Tombstone, fate};
 
 use super::{Entry, Time, Trash, item, latest_epoch, origin, tombstones};
 use crate::Policy;
@@ -62,7 +62,7 @@ impl Trash {
         let first_value = replaced.values.keys().next().map_or_else(String::new, |id| hex::encode(&id[..8]));
         let key =
             object.child(object.kind(), &format!("{author:x}-{boot:x}-{number:x}-{deleted_ms:x}-{first_value}"), 1);
-        if fate(&item(now.running_ms, tombstones(store, &key)), Some(policy), now.running_ms, Room::Enough)
+        if fate(&item(now.running_ms, tombstones(store, &key)), Some(policy), now.running_ms, SpacePressure::Enough)
             != Fate::Keep
         {
             return;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::cluster::{self, Cluster, name_of, summary_of};
 use crate::json::{Json as _, without_nulls};
 use crate::names::{HOSTNAME, ONE_OFF, hash, label};
-use crate::plan::{Step, claims_of, is_finished, is_stopped, room, switch};
+use crate::plan::{Step, capacity, claims_of, is_finished, is_stopped, switch};
 use crate::problem::Problem;
 
 /// The name of a holder's container.
@@ -117,7 +117,7 @@ fn runs(workload: &Value) -> bool {
 pub fn pause(cluster: &Cluster, services: &BTreeSet<String>) -> Result<(Vec<String>, Vec<Step>), Problem> {
     let is_meant = |one: &&Value| runs(one) && summary_of(one).services.iter().any(|name| services.contains(name));
     let chosen = Vec::from_iter(cluster.workloads().filter(is_meant));
-    if let Some((name, why)) = chosen.iter().find_map(|one| Some((name_of(one), room::obstacle(cluster, one)?))) {
+    if let Some((name, why)) = chosen.iter().find_map(|one| Some((name_of(one), capacity::obstacle(cluster, one)?))) {
         return Err(Problem::plain(format!("{name} would not start again, so it was not stopped: {why}")));
     }
     let services = Vec::from_iter(chosen.iter().flat_map(|one| summary_of(one).services));
@@ -155,7 +155,7 @@ fn obstacle(cluster: &Cluster, workload: &Value, machine: &str) -> Option<String
         return Some(format!("it is tied to {other}"));
     }
     spec["nodeSelector"][HOSTNAME] = machine.into();
-    room::stranded(cluster, spec).or_else(|| room::obstacle(cluster, &there))
+    capacity::stranded(cluster, spec).or_else(|| capacity::obstacle(cluster, &there))
 }
 
 fn users_elsewhere<'a>(cluster: &'a Cluster, claims: &[&str], machine: &str) -> Vec<&'a Value> {

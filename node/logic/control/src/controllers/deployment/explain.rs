@@ -4,7 +4,7 @@ use skein_model::cause;
 
 use super::Deployment;
 use crate::controllers::explain::readiness;
-use crate::scheduler::Room;
+use crate::scheduler::ClusterCapacity;
 use crate::view::{PodSetView, View, WorkloadView};
 
 pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
@@ -13,18 +13,18 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     if deployment.spec.paused {
         sentences.push("It is paused: a new template waits for kubectl rollout resume.".to_owned());
     }
-    if is_held_by_ports(&Room::new(view, Vec::new()), deployment) {
+    if is_held_by_ports(&ClusterCapacity::new(view, Vec::new()), deployment) {
         sentences.push(cause::PORTS_ARE_HELD.to_owned());
     }
     sentences
 }
 
 /// Whether a rolling update is deadlocked: new pods need the old pods' host ports, and no old pod may stop before a new one is ready.
-fn is_held_by_ports(room: &Room<'_>, deployment: Deployment<'_>) -> bool {
+fn is_held_by_ports(capacity: &ClusterCapacity<'_>, deployment: Deployment<'_>) -> bool {
     let is_new = |set: &&PodSetView| set.key == *deployment.current;
     let lacks_ports = |set: &PodSetView| {
         let waits = set.slots.iter().any(|slot| slot.pod.is_none());
-        waits && room.lacks_ports(&set.spec.template.needs)
+        waits && capacity.lacks_ports(&set.spec.template.needs)
     };
     let sets = || deployment.replica_sets.iter();
     deployment.spec.strategy.bounds(deployment.spec.replicas).1 == 0

@@ -12,7 +12,7 @@ use skein_model::objects::volume_claim::provisioning::Provisioning;
 
 use super::{VolumeConstraint, Volumes};
 use crate::controllers::Step;
-use crate::scheduler::{Ask, Room};
+use crate::scheduler::{Ask, ClusterCapacity};
 use crate::view::VolumeClaimView;
 
 impl<'v> Volumes<'v> {
@@ -36,7 +36,7 @@ impl<'v> Volumes<'v> {
     pub(in crate::controllers) fn request_for_pod(
         &mut self,
         claimed: &[NameKey],
-        room: &mut Room<'_>,
+        capacity: &mut ClusterCapacity<'_>,
         ask: &Ask<'_>,
     ) -> Vec<Step> {
         let view = self.view;
@@ -57,8 +57,8 @@ impl<'v> Volumes<'v> {
         let home = self.home(ask.workload, &others, None);
         let nodes: BTreeSet<NodeId> = view.nodes.keys().copied().filter(|node| home.allows(*node)).collect();
         // Taking the pod's room spreads the volumes of pods that wait together, and proves that it fits there.
-        let only = VolumeConstraint::Among(nodes).node_for(room, ask);
-        let Some(node) = only.and_then(|_| room.place(&Ask { only, ..*ask })) else { return Vec::new() };
+        let only = VolumeConstraint::Among(nodes).node_for(capacity, ask);
+        let Some(node) = only.and_then(|_| capacity.place(&Ask { only, ..*ask })) else { return Vec::new() };
         self.requested.extend(due.iter().map(|(known, _)| known.key.clone()));
         let request = |(known, provisioner): (&VolumeClaimView, &str)| {
             let mut edits = Provisioning::request(provisioner);

@@ -124,17 +124,19 @@ fn check(nodes: &[NodeView], templates: &[Arc<PodNeeds>], mut pods: Vec<On>, mut
     let view = view_of(nodes, &pods);
     let priority = |needs: &PodNeeds| view.policies.priorities.of_pod(needs).value;
     asked.sort_by_key(|template| -priority(&templates[*template]));
-    let (mut room, mut forgetful) = (Room::new(&view, Vec::new()), Room::new(&view, Vec::new()));
+    let (mut capacity, mut forgetful) =
+        (ClusterCapacity::new(&view, Vec::new()), ClusterCapacity::new(&view, Vec::new()));
     for (n, template) in asked.into_iter().enumerate() {
         let (name, needs, of) = (format!("new-{n}"), &templates[template], group(&template.to_string()));
         let ask =
             Ask { name: &name, index: 0, needs, group: &of, workload: &of, avoid: None, only: None, data_nodes: None };
-        let decide = |room: &mut Room<'_>| -> Option<(NodeId, Vec<ObjectKey>)> {
-            let (node, victims) = room.place(&ask).map(|node| (node, Vec::new())).or_else(|| room.preempt(&ask))?;
+        let decide = |capacity: &mut ClusterCapacity<'_>| -> Option<(NodeId, Vec<ObjectKey>)> {
+            let (node, victims) =
+                capacity.place(&ask).map(|node| (node, Vec::new())).or_else(|| capacity.preempt(&ask))?;
             Some((node, victims.iter().map(|victim| victim.key.clone()).collect()))
         };
         (forgetful.order, forgetful.refused, forgetful.preemption) = Default::default();
-        let decided = decide(&mut room);
+        let decided = decide(&mut capacity);
         assert_eq!(decided, decide(&mut forgetful));
         let fits_now = nodes.iter().any(|node| fits(nodes, &pods, needs, node));
         assert_eq!(fits_now, decided.as_ref().is_some_and(|(_, victims)| victims.is_empty()));

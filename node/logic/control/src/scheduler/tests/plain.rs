@@ -8,7 +8,7 @@ use skein_crdt_state::{ObjectState, WriteId};
 use skein_model::objects::workload::PodSetSpec;
 use skein_model::status::{Phase, PodStatus};
 
-use super::super::{Leaving, NodeRoom, RequiredImages, filter, score, uses_resources};
+use super::super::{Leaving, NodeCapacity, RequiredImages, filter, score, uses_resources};
 use super::*;
 use crate::controllers::WorkloadKind;
 use crate::view::{PodSetView, PodView, SlotView, WorkloadView};
@@ -166,14 +166,14 @@ fn plainly(view: &View, placed: &[(usize, NodeId)], set: usize, name: &str, avoi
         let on = || placed.iter().filter(|(_, on)| *on == node.id).map(|(set, _)| *set);
         let mut used = Used::default();
         on().for_each(|set| used.add(&super::plain::needs(set)));
-        let room = NodeRoom::new(node, used);
-        if filter::refusal(&room, &needs).is_some() {
+        let capacity = NodeCapacity::new(node, used);
+        if filter::refusal(&capacity, &needs).is_some() {
             return None;
         }
         let of_group = on().filter(|other| *other == set).count();
         let of_workload = on().filter(|other| keys(*other).1 == keys(set).1).count();
         let count = |count: usize| u32::try_from(count).unwrap();
-        let standing = score::standing(&room, &needs, &required, count(of_group), count(of_workload));
+        let standing = score::standing(&capacity, &needs, &required, count(of_group), count(of_workload));
         let tie_break = score::tie_break(crate::hash::seed(name.as_bytes()), crate::hash::seed(&node.id.0));
         Some(((avoid != Some(node.id), Reverse(standing), tie_break), node.id))
     };
@@ -207,7 +207,7 @@ proptest! {
             group: &all_keys[there.set].0,
             workload: &all_keys[there.set].1,
         });
-        let mut room = Room::new(&view, leaving.collect());
+        let mut capacity = ClusterCapacity::new(&view, leaving.collect());
         let mut placed: Vec<(usize, NodeId)> =
             taking.filter(|there| !there.leaves).map(|there| (there.set, *there.node.get(&ids))).collect();
         let mut refused = BTreeSet::new();
@@ -216,7 +216,7 @@ proptest! {
             let (group, workload) = &all_keys[set];
             let needs = &all_needs[set];
             let ask = Ask { name: &name, index: 0, needs, group, workload, avoid, only: None, data_nodes: None };
-            let found = room.place(&ask);
+            let found = capacity.place(&ask);
             let plain = plainly(&view, &placed, set, &name, avoid);
             prop_assert_eq!(found, plain);
             prop_assert!(!refused.contains(&set) || found.is_none(), "room only shrinks");

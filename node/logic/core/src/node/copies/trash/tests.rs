@@ -3,7 +3,7 @@
 use skein_crdt_state::{Edit, Scalar};
 use skein_history::trash::{DAY_MS, EMPTIED_KEY, EMPTIED_NAME, author_of};
 use skein_model::copies::SNAPSHOT_KIND;
-use skein_retention::{Emptying, Fate, Position, Reason, Room};
+use skein_retention::{Emptying, Fate, Position, Reason, SpacePressure};
 
 use super::*;
 use crate::node::fixture::{Host, config, now};
@@ -42,20 +42,20 @@ fn empty(node: &mut Node) -> String {
 }
 
 /// The fate of data that came into the trash at the running time 0.
-fn fate_at(node: &mut Node, now: Now, claim: &ObjectKey, room: Room) -> Fate {
+fn fate_at(node: &mut Node, now: Now, claim: &ObjectKey, pressure: SpacePressure) -> Fate {
     let review = node.review_trash(now, &[(claim.clone(), Some(Stay { since_ms: 0, is_displaced: false }))]);
-    review.fate(&review.items[0], room)
+    review.fate(&review.items[0], pressure)
 }
 
 fn fate_of(node: &mut Node, claim: &ObjectKey) -> Fate {
-    fate_at(node, now(0), claim, Room::Enough)
+    fate_at(node, now(0), claim, SpacePressure::Enough)
 }
 
 #[test]
 fn a_node_that_has_lost_its_state_drops_nothing() {
     let mut node = Host::start(1, Vec::new()).node;
     assert!(!node.has_state());
-    assert_eq!(fate_at(&mut node, now(2 * KEEP_MS), &claim("data", 1), Room::DiskFull), Fate::Keep);
+    assert_eq!(fate_at(&mut node, now(2 * KEEP_MS), &claim("data", 1), SpacePressure::DiskFull), Fate::Keep);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn data_is_displaced_if_its_claim_or_the_successor_names_its_uid() {
     write(&mut node, &claim("replaced", 2), &[mark(&replaced)]);
     let stale = claim("own", 2);
     create_and_delete(&mut node, &stale, mark(&own));
-    let fates = [&own, &replaced, &stale].map(|claim| fate_at(&mut node, now(0), claim, Room::DiskFull));
+    let fates = [&own, &replaced, &stale].map(|claim| fate_at(&mut node, now(0), claim, SpacePressure::DiskFull));
     assert_eq!(fates, [Fate::Keep, Fate::Keep, Fate::Drop(Reason::DiskFull)]);
 }
 
@@ -175,7 +175,7 @@ fn data_that_a_claim_waits_for_stays() {
     let source = Revived { from: old.clone(), node: node.me() };
     write(&mut node, &claim("data", 2), &[source.edit(), VolumeClaim::bind(&source.node)]);
     empty(&mut node);
-    assert_eq!(fate_at(&mut node, now(0), &old, Room::DiskFull), Fate::Keep);
+    assert_eq!(fate_at(&mut node, now(0), &old, SpacePressure::DiskFull), Fate::Keep);
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn data_ages_by_running_time_across_restarts_whatever_the_wall_clock_does() {
         let at = |ms| Now { wall_ms: now(ms).wall_ms.saturating_add_signed(days * DAY_MS.cast_signed()), ..now(ms) };
         let rows = disk.iter().map(|((table, key), value)| (table.clone(), key.clone(), value.clone())).collect();
         let (mut node, _) = Node::start(config(0), at(0), rows).unwrap();
-        fates.push(fate_at(&mut node, at(KEEP_MS / 3), &claim("data", 1), Room::Enough));
+        fates.push(fate_at(&mut node, at(KEEP_MS / 3), &claim("data", 1), SpacePressure::Enough));
         while let Some(effect) = node.poll_effect() {
             let Effect::Persist { batch, records, .. } = effect else { continue };
             let written = records.iter().filter_map(|it| Some((it, it.value.as_ref()?.to_vec())));
