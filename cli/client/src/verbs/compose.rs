@@ -3,6 +3,7 @@
 mod address;
 mod architecture;
 mod confined;
+mod content_ids;
 mod docker;
 #[cfg(target_os = "linux")]
 mod edits;
@@ -17,7 +18,6 @@ mod look;
 #[cfg(target_os = "linux")]
 mod migrate;
 mod neighbours;
-mod programs;
 mod session;
 mod steps;
 mod stock;

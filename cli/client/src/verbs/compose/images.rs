@@ -264,7 +264,7 @@ async fn remember(client: &Client, project: &Project, arrived: Arrived, renewed:
     let Some(mut record) = cluster.record(&project.name)? else { return Ok(()) };
     let released = record.release(renewed);
     if !arrived.is_empty() || !released.is_empty() {
-        record.note_pulls(&super::programs::pulled(client, &cluster.namespace, arrived.keys()).await);
+        record.note_pulls(&super::content_ids::pulled(client, &cluster.namespace, arrived.keys()).await);
         record.images.extend(arrived);
         let secret = record.secret();
         client.apply(&path_of(&secret), &secret, false).await?;

@@ -13,7 +13,7 @@ use skein_status::Status;
 use tokio::time::{Instant, sleep};
 
 use super::steps::{self, ASK_EVERY};
-use super::{Disk, address, docker, images, logs, look, note, programs, read, refresh, refusal, verdict, warn};
+use super::{Disk, address, content_ids, docker, images, logs, look, note, read, refresh, refusal, verdict, warn};
 use crate::args::compose::{Deploying, LogsFlags, UpFlags};
 use crate::client::{Client, ClientError};
 use crate::failure::Failure;
@@ -221,9 +221,9 @@ pub(super) async fn with_images(
     request.images = Box::pin(images::provide(client, project, &chosen, flags, record.as_ref())).await?;
     request.renewed_images = images::asked_anew(&chosen, flags);
     record.iter_mut().for_each(|record| drop(record.release(&request.renewed_images)));
-    request.pulled = Box::pin(programs::pulled(client, &cluster.namespace, request.images.keys())).await;
+    request.pulled = Box::pin(content_ids::pulled(client, &cluster.namespace, request.images.keys())).await;
     let may_pull = flags.pull.as_deref() != Some("never");
-    request.programs = Box::pin(programs::current(client, cluster, &chosen, may_pull)).await?;
+    request.programs = Box::pin(content_ids::current(client, cluster, &chosen, may_pull)).await?;
     let mut known = request.images.clone();
     known.extend(request.programs.iter().filter_map(|(name, program)| Some((name.clone(), program.clone()?))));
     request.declared = Box::pin(images::declared(client, &cluster.namespace, &chosen, &known, record.as_ref())).await;
