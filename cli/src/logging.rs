@@ -16,7 +16,7 @@ const CONTAINED: [&str; 2] = ["automerge-", "hexane-"];
 const QUIET: &str = "libp2p=error,libp2p_mdns::behaviour::iface=off,yamux=error,multistream=error,hyper=error,h2=error,rustls=error,bollard=error,automerge=error,boringtun=off";
 
 /// Module names that users' log settings may contain, each with the target under which that code logs.
-const PARTS: [(&str, &str); 22] = [
+const PARTS: [(&str, &str); 23] = [
     ("skein_actions", "skein_handle::actions"),
     ("skein_api::shell", "skein_api::state"),
     ("skein_devices", "skein_runtime::devices"),
@@ -30,6 +30,7 @@ const PARTS: [(&str, &str); 22] = [
     ("skein_node::daemon", "skein_members"),
     ("skein_node::daemon::backups", "skein_backup_jobs"),
     ("skein_node::daemon::claims", "skein_storage"),
+    ("skein_node::daemon::copies", "skein_node::daemon::volume_replicas"),
     ("skein_node::daemon::folders", "skein_storage::folders"),
     ("skein_node::daemon::images", "skein_registry"),
     ("skein_node::joining", "skein_members::joining"),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
-use skein_model::copies::{CopyState, Flushes, Inventory, Link, Observed, Order, Salvage, Service, Serving};
+use skein_model::volume_replicas::{CopyState, Flushes, Inventory, Link, Observed, Order, Salvage, Service, Serving};
 
 /// The size of every volume.
 pub const BYTES: u64 = 64 << 20;

@@ -3,9 +3,9 @@
 
 use skein_core::node::Node;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
-use skein_model::copies;
 use skein_model::objects::STATEFUL_SET_KIND;
 use skein_model::request::{RequestId, WriteOp};
+use skein_model::volume_replicas;
 
 use crate::aftermath::Database;
 use crate::checks::{self, quiet::QuietPeriod};
@@ -174,7 +174,7 @@ impl Script {
     pub fn run_database(&mut self) -> Database {
         let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
         let name = owner.name_of_child(&Kind::new(STATEFUL_SET_KIND), volumes::SET);
-        let op = workload::deployment(&self.world, 0, name, &volumes::manifest(0, 1, copies::CLASS));
+        let op = workload::deployment(&self.world, 0, name, &volumes::manifest(0, 1, volume_replicas::CLASS));
         self.write(0, op);
         self.until("the database commits", 60_000, |world| Database::find(world).is_some());
         self.pass(5_000);

@@ -32,7 +32,6 @@ mod assembly;
 mod autoscaling;
 mod backend;
 mod background;
-mod copies;
 mod core_task;
 mod core_thread;
 mod devices;
@@ -53,6 +52,7 @@ mod public;
 mod restart;
 mod stopping;
 mod uninstall;
+mod volume_replicas;
 
 pub use features::routes;
 pub use fixed::{FixedSetting, fixed_settings};

@@ -97,7 +97,7 @@ fn deploy(cluster: &Cluster, at: usize) -> Outcome<()> {
     let other = format!("h{}", 3 - at);
     cluster.kubectl_output(at, &["cordon", &other], "")?;
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": SINGLE},
-        "provisioner": skein_values::copies::PROVISIONER, "parameters": {skein_values::copies::COUNT_PARAMETER: "1"}});
+        "provisioner": skein_values::volume_replicas::PROVISIONER, "parameters": {skein_values::volume_replicas::COUNT_PARAMETER: "1"}});
     copies::apply(cluster, at, &class)?;
     for (name, class) in [(PAIRED, "copies"), (SINGLE, SINGLE)] {
         let mut claim = copies::claim(name, "32Mi", "");

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_core::node::Node;
 use skein_crdt_state::{Hlc, ObjectKey, WriteId};
 use skein_gossip::NodeId;
-use skein_model::copies::{CopyState, Record};
+use skein_model::volume_replicas::{CopyState, Record};
 
 use super::quorum::lacks_majority;
 use super::violation;

@@ -29,7 +29,8 @@ pub(super) fn rot(world: &mut World) {
         let number = host.number;
         host.copies.disk.iter_mut().map(move |(volume, copy)| (number, volume, copy))
     });
-    let of_claims = copies.filter(|(_, volume, _)| volume.kind().as_str() != skein_model::copies::SNAPSHOT_KIND);
+    let of_claims =
+        copies.filter(|(_, volume, _)| volume.kind().as_str() != skein_model::volume_replicas::SNAPSHOT_KIND);
     if let Some((host, volume, copy)) = of_claims.choose(&mut world.chance.defects) {
         copy.is_rotten = true;
         world.trace.line(world.now_us, format_args!("a block of {volume} rots on h{host}"));

@@ -4,11 +4,11 @@
 use rand::RngExt;
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
-use skein_model::copies::{self, CopyState, SNAPSHOT_KIND, Volume};
 use skein_model::objects::STATEFUL_SET_KIND;
 use skein_model::objects::persistent_volume::STORAGE_CLASS_KIND;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
 use skein_model::request::WriteOp;
+use skein_model::volume_replicas::{self, CopyState, SNAPSHOT_KIND, Volume};
 
 use super::{MS, current, deployment, kinds, write};
 use crate::host::{Host, Standing};
@@ -48,7 +48,8 @@ fn choose(world: &mut World, peer: usize, namespace: &ObjectKey) -> Option<Write
     let delete = |world: &World, name| current(world, peer, name).map(|key| WriteOp::Delete { key, if_heads: None });
     let (three, has_three) = (NameKey::root(&Kind::new(STORAGE_CLASS_KIND), THREE), world.knobs.seed.is_multiple_of(2));
     if has_three && current(world, peer, &three).is_none() {
-        let class = json!({"provisioner": copies::PROVISIONER, "parameters": {copies::COUNT_PARAMETER: "3"}});
+        let class =
+            json!({"provisioner": volume_replicas::PROVISIONER, "parameters": {volume_replicas::COUNT_PARAMETER: "3"}});
         let create = deployment(world, peer, three, &class);
         write(world, peer, create);
     }
@@ -56,13 +57,17 @@ fn choose(world: &mut World, peer: usize, namespace: &ObjectKey) -> Option<Write
     match choice {
         0..15 => {
             let (version, pods) = (world.chance.volumes.random_range(0..2), world.chance.volumes.random_range(1..=2));
-            let class = if has_three { THREE } else { copies::CLASS };
+            let class = if has_three { THREE } else { volume_replicas::CLASS };
             Some(deployment(world, peer, set, &manifest(version, pods, class)))
         }
         15..20 => delete(world, &set),
         20..45 => {
             let [one, other] = [(); 2].map(|()| world.chance.volumes.random_range(0..world.hosts.len()));
-            Some(annotate(current(world, peer, &claim)?, copies::NODES_ANNOTATION, &format!("h{one},h{other}")))
+            Some(annotate(
+                current(world, peer, &claim)?,
+                volume_replicas::NODES_ANNOTATION,
+                &format!("h{one},h{other}"),
+            ))
         }
         45..60 => delete(world, &snapshot).or_else(|| {
             Some(deployment(
@@ -98,7 +103,7 @@ fn salvage(world: &World, peer: usize) -> Option<WriteOp> {
         whole.all(|host| world.hosts[host].copies.disk.get(&volume.key).is_some_and(|copy| copy.is_rotten))
     };
     let volume = world.hosts[peer].node.as_ref()?.copied_volumes().find(is_lost)?;
-    Some(annotate(volume.key.clone(), copies::SALVAGE_ANNOTATION, &world.now_us.to_string()))
+    Some(annotate(volume.key.clone(), volume_replicas::SALVAGE_ANNOTATION, &world.now_us.to_string()))
 }
 
 /// Accepts a stale copy of a volume that has no whole one left, or starts over without it.
@@ -127,7 +132,7 @@ fn rescue(world: &mut World, peer: usize, namespace: &ObjectKey) -> Vec<WriteOp>
         (Some(host), Some(record)) => {
             let (number, value) = (host.number, format!("{}@{}", host.name, record.epoch));
             world.watch.volumes.entry(key.clone()).or_default().accepted.insert(number);
-            vec![annotate(key, copies::STALE_ANNOTATION, &value)]
+            vec![annotate(key, volume_replicas::STALE_ANNOTATION, &value)]
         }
         _ => {
             let set = current(world, peer, &namespace.name_of_child(&Kind::new(STATEFUL_SET_KIND), SET));

@@ -6,10 +6,10 @@ use skein_core::node::Input;
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
-use skein_model::copies::{CopyState, Link, Order, Salvage};
 use skein_model::fitness::{Failure, Part};
 use skein_model::lease::restart::EXTENSION;
 use skein_model::release::Feature;
+use skein_model::volume_replicas::{CopyState, Link, Order, Salvage};
 
 use super::{Event, World};
 use crate::checks::volumes;

@@ -49,7 +49,7 @@ use super::identity::{self, ClusterFile, IdentityError};
 use super::network::{self, Network};
 use super::outbound::Outbound;
 use super::stopping::{self, Signals, Stop};
-use super::{DaemonConfig, DaemonError, autoscaling, copies, devices, ingress, lan_names, machine, public};
+use super::{DaemonConfig, DaemonError, autoscaling, devices, ingress, lan_names, machine, public, volume_replicas};
 use crate::disk::{Disk, Rows, SpillFile, Written};
 
 /// How long a leader serves before leadership rotates.
@@ -84,7 +84,7 @@ struct Running {
     found_no_engine: bool,
     /// `None`: this machine keeps no copies of replicated volumes.
     volumes: Option<skein_volumes::Host>,
-    copy_orders: watch::Sender<copies::Orders>,
+    copy_orders: watch::Sender<volume_replicas::Orders>,
     network_plan: watch::Receiver<DesiredNetwork>,
     proxy_report: watch::Sender<Arc<skein_ingress::Report>>,
     key_manager: Arc<KeyManager>,
@@ -158,8 +158,8 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     node.handle(clock.now(), found);
     network.iter().for_each(|network| node.handle(clock.now(), network.earlier_peers()));
     let network_task = network.map(|network| tokio::spawn(network.run()));
-    let volumes = copies::open(config, &keys, &entry.cluster);
-    volumes.iter().for_each(|host| node.handle(clock.now(), copies::first_input(host, &entry.cluster)));
+    let volumes = volume_replicas::open(config, &keys, &entry.cluster);
+    volumes.iter().for_each(|host| node.handle(clock.now(), volume_replicas::first_input(host, &entry.cluster)));
     let (copy_orders, book) = (watch::Sender::default(), Arc::new(Mutex::new(entry.book)));
     let (rotations_sender, rotations) = watch::channel(None);
     let witness = Driver::new(&node, &handle, &wanted);
@@ -315,7 +315,10 @@ fn start_followers(tasks: &mut JoinSet<()>, config: &DaemonConfig, running: &Run
     tasks.spawn(super::fixed::note_range(config.data_dir.clone(), config.pod_range, handle.clone()));
     tasks.spawn(devices::run(config.devices.clone(), handle.clone()));
     if let Some(host) = running.volumes.clone() {
-        tasks.spawn(copies::Copies::new(host, running.cluster, handle.clone()).run(running.copy_orders.clone()));
+        tasks.spawn(
+            volume_replicas::ReplicaReconciler::new(host, running.cluster, handle.clone())
+                .run(running.copy_orders.clone()),
+        );
     }
     tasks.spawn(super::fitness::run(node.clone(), config.data_dir.clone(), running.network_plan.clone()));
     tasks.spawn(autoscaling::run(node.clone()));
@@ -330,7 +333,7 @@ async fn shut_down(running: Running, mut tasks: JoinSet<()>, what: Stop) {
     }
     tasks.abort_all();
     if let Some(host) = volumes {
-        copies::stop(host, &handle, what == Stop::Machine).await;
+        volume_replicas::stop(host, &handle, what == Stop::Machine).await;
     }
     handle.stop().await;
     // The core's task drops the disk, which flushes pending writes.

@@ -21,7 +21,7 @@ use skein_runtime::RuntimeHandle;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
 
-use super::{copies, network};
+use super::{network, volume_replicas};
 use crate::disk::{Disk, Written};
 
 /// The maximum number of frames waiting for a disk write. Beyond that the oldest are dropped, like network losses.
@@ -50,7 +50,7 @@ pub(crate) struct CoreIo {
     /// Publishes the desired state of the pod network.
     pub(crate) network: watch::Sender<DesiredNetwork>,
     /// Publishes the orders for this node's copies of replicated volumes.
-    pub(crate) copies: watch::Sender<copies::Orders>,
+    pub(crate) copies: watch::Sender<volume_replicas::Orders>,
     pub(crate) witness: Arc<skein_witness::Driver>,
 }
 
@@ -160,7 +160,7 @@ fn carry_out(io: &CoreIo, node: &Node, held: &mut Held, effect: Effect) -> Optio
         Effect::Act(action) => io.runtime.act(action),
         Effect::Fences(fences) => io.runtime.fence(&io.clock.export(fences)),
         Effect::ConfirmFences => return Some(Input::FencesInForce(io.runtime.are_fences_in_force())),
-        Effect::Copy(volume, order) => copies::order(&io.copies, volume, order),
+        Effect::Copy(volume, order) => volume_replicas::order(&io.copies, volume, order),
         Effect::Witness(request) => io.witness.submit(node, request),
         Effect::Written(id, result) => {
             if let Some(Waiter::Write(waiter)) = io.handle.answer(id) {

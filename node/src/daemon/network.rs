@@ -371,7 +371,7 @@ impl Network {
     async fn filter(&mut self, plan: &Plan, asked: &Plan) -> Result<(), String> {
         // The filter knows pods before they have a sandbox, so that a link need not wait for `nft`.
         let mut filtered = Plan { pods: asked.pods.clone(), ..plan.clone() };
-        filtered.host_ports.extend(super::copies::port_in_tunnel(self.listen, plan.node.address));
+        filtered.host_ports.extend(super::volume_replicas::port_in_tunnel(self.listen, plan.node.address));
         self.firewall.apply(&filtered).await.map_err(|error| error.to_string())
     }
 

@@ -7,7 +7,7 @@ use skein_pki::seal::Opener;
 use skein_runtime::{self as runtime, RuntimeConfig, RuntimeKind};
 
 use super::identity::{self, ClusterFile};
-use super::{DaemonConfig, DaemonError, copies, network};
+use super::{DaemonConfig, DaemonError, network, volume_replicas};
 
 /// The data directory stays as it is, so a later start resumes the node. Does nothing for one that belongs to no cluster.
 ///
@@ -25,7 +25,7 @@ pub fn clean_up(config: &DaemonConfig) -> BoxFuture<'_, Result<(), DaemonError>>
         runtime.var_log = Some(runtime::log_files::root());
         // First, since containers hold the mounts and the links.
         runtime::remove_all(&runtime).await.map_err(std::io::Error::other)?;
-        if let Some(host) = copies::open(config, &keys, &cluster) {
+        if let Some(host) = volume_replicas::open(config, &keys, &cluster) {
             host.shut_down()?;
         }
         skein_docker_socket::clean_up(dir)?;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::client::World;
-use crate::copies::{CLAIMS, claim, create, expect, warnings};
+use crate::volume_replicas::{CLAIMS, claim, create, expect, warnings};
 
 const CLASS: &str = "StorageClass.storage.k8s.io";
 

@@ -2,9 +2,9 @@
 
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
 use skein_history::trash::{EMPTIED_KEY, EMPTIED_NAME};
-use skein_model::copies::Report;
 use skein_model::fitness::{Failure, Part};
 use skein_model::request::WriteOp;
+use skein_model::volume_replicas::Report;
 use skein_netsim::Script;
 use skein_netsim::aftermath::{Database, Extent, Snapshot};
 

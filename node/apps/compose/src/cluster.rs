@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use skein_status::drill::Forecast;
 use skein_values::compose::{HOLDS_ANNOTATION, Holds};
 
-use crate::copies::Copied;
+use crate::copied_files::Copied;
 use crate::json::Json as _;
 use crate::names::{self, PROJECT, SUMMARY, WORKLOAD};
 use crate::problem::Problem;

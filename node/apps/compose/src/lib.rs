@@ -7,7 +7,7 @@ pub mod address;
 mod attributes;
 mod canonical;
 mod cluster;
-mod copies;
+mod copied_files;
 mod files;
 mod holds;
 mod images;

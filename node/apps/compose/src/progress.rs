@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, annotation, fingerprint, is, is_same_pod, name_of, needs, owner_of, summary_of};
-use crate::copies::Copied;
+use crate::copied_files::Copied;
 use crate::json::Json as _;
 use crate::names::{CONTAINER_NAME, ENGINE, POD, label};
 use crate::plan::is_stopped;

@@ -27,7 +27,7 @@ pub(crate) use self::network::RESERVED;
 pub(crate) use self::socket::{is_routed, is_traefik};
 use crate::attributes::{self, FILE, Support};
 use crate::cluster::{self, Cluster, KINDS, Record};
-use crate::copies::{self, Copied, MAX_COPIED_BYTES};
+use crate::copied_files::{self, Copied, MAX_COPIED_BYTES};
 use crate::files::Files;
 use crate::json::{Json as _, without_nulls};
 use crate::moved::Moved;
@@ -327,7 +327,7 @@ impl<'a> Translator<'a> {
             cluster::seal(&mut object, &record.salt);
             if cluster::is_workload(&object) {
                 order(&mut object, |name, until| starting.contains(name) || meets(cluster, name, until));
-                match copies::take(&mut object, &self.project.folder, self.files, &record.salt) {
+                match copied_files::take(&mut object, &self.project.folder, self.files, &record.salt) {
                     Ok(holders) => self.objects.extend(holders),
                     Err(what) => self.error(&below("services", &cluster::summary_of(&object).services[0]), what),
                 }

@@ -38,7 +38,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skein_values::copies::Remedy;
+use skein_values::volume_replicas::Remedy;
 pub use skein_wire::{BadLink, Carrier, Place};
 
 pub use self::accounts::StrictAccount;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use skein_values::copies::{HEALTHY_CONDITION, Remedy};
 use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
+use skein_values::volume_replicas::{HEALTHY_CONDITION, Remedy};
 use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
 
 use super::words::{condition, list, sentence, text, volumes_called};

@@ -2,12 +2,11 @@
 //!
 //! What is wanted: typed Kubernetes [`objects`], and the [`slot`] in which a pod is a value. What is observed: a node's [`status`].
 //! What passes between the parts: a client's [`request`], the [`rendered`] objects that it reads, the actions of the container
-//! [`runtime`], a pod's [`lease`], and the record of a volume with [`copies`].
+//! [`runtime`], a pod's [`lease`], and the record of a volume with [`volume_replicas`].
 
 pub mod cause;
 pub mod conflicts;
 pub mod consistency;
-pub mod copies;
 pub mod custom;
 pub mod devices;
 pub mod ephemeral;
@@ -27,5 +26,6 @@ pub mod state_limit;
 pub mod status;
 pub mod terminating_pod;
 pub mod tunnel_key;
+pub mod volume_replicas;
 pub mod votes;
 pub mod witness;

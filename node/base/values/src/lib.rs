@@ -3,7 +3,6 @@
 
 pub mod allocation;
 pub mod compose;
-pub mod copies;
 pub mod devices;
 pub mod dns;
 pub mod engine;
@@ -23,6 +22,7 @@ pub mod time;
 pub mod url;
 pub mod user;
 pub mod verb;
+pub mod volume_replicas;
 pub mod volumes;
 pub mod wording;
 

@@ -70,7 +70,7 @@ pub struct Transfer {
 pub struct FillRequest {
     /// The claim's namespace.
     pub namespace: String,
-    /// Its name. It must have the annotation [`crate::copies::RESTORING_ANNOTATION`], and no data.
+    /// Its name. It must have the annotation [`crate::volume_replicas::RESTORING_ANNOTATION`], and no data.
     pub name: String,
     /// What is copied. A folder becomes the volume, and a file is called [`SINGLE_FILE`] in it. `None`: the volume begins empty.
     pub path: Option<std::path::PathBuf>,

@@ -84,7 +84,7 @@ pub fn find_blocked<'a>(message: &'a str, from: &str, to: &str) -> Option<&'a st
 
 /// For what comes without its typed reason.
 pub mod fallback {
-    use crate::copies::Remedy;
+    use crate::volume_replicas::Remedy;
 
     /// In the error of a read that no copy can serve. A volume's worker passes its errors on as text.
     pub const SEE_CHECK: &str = "see `skein volume check`";
@@ -111,7 +111,7 @@ pub mod fallback {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::copies::Remedy;
+    use crate::volume_replicas::Remedy;
 
     #[test]
     fn released_reports() {

@@ -24,7 +24,7 @@ use skein_status::drill::Forecast;
 use skein_status::membership::Exclusion;
 use skein_status::votes::Votes;
 use skein_status::{Backups, Checkup, FailingTarget, IngressProblem, MAX_TROUBLES, MergedValue, SiteInputs};
-use skein_values::copies::Remedy;
+use skein_values::volume_replicas::Remedy;
 use skein_wire::{LeaderInfo, PeerInfo};
 
 use crate::peers::{exclusion, leader, peers};

@@ -14,9 +14,9 @@ use skein_core::node::Heir;
 use skein_crdt_state::ClusterId;
 use skein_folders::{survey, sync};
 use skein_handle::peer_calls::blocking;
-use skein_model::copies::CopyState;
 use skein_model::objects::volume_claim::trash::{Entry, ReplicaInfo};
 use skein_model::objects::volume_claim::{VOLUMES_FOLDER, snapshots};
+use skein_model::volume_replicas::CopyState;
 use skein_volumes::{COPIES_FOLDER, Host};
 
 use super::transfers::{Job, NewCopy, Staged, check_room};

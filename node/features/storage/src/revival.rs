@@ -360,8 +360,8 @@ impl ClaimData for Storage {
 #[cfg(test)]
 mod tests {
     use skein_crdt_state::Kind;
-    use skein_model::copies::{CopyState, Record};
     use skein_model::objects::volume_claim::trash::{KEEP_MS, ReplicaInfo};
+    use skein_model::volume_replicas::{CopyState, Record};
 
     use super::*;
 

@@ -14,7 +14,7 @@ use skein_backup::size;
 use skein_crdt_state::ObjectKey;
 use skein_folders::{Disk, Phase, Reason, Survey, copy_tree, remove_tree, survey, try_copy};
 use skein_handle::peer_calls::blocking;
-use skein_model::copies::Source;
+use skein_model::volume_replicas::Source;
 use skein_values::volumes::{SINGLE_FILE, Transfer, room_for, size_for};
 use skein_volumes::{COPIES_FOLDER, Host};
 use tokio::time::Instant;

@@ -314,8 +314,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use skein_crdt_state::Kind;
-    use skein_model::copies::CopyState;
     use skein_model::objects::volume_claim::trash::ReplicaInfo;
+    use skein_model::volume_replicas::CopyState;
 
     use super::*;
 

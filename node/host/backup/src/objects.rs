@@ -9,11 +9,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 use skein_values::compose::ONE_OFF_LABEL;
-use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
 use skein_values::json::elements;
 use skein_values::rank::Rank;
 use skein_values::start_after;
 use skein_values::url::encode;
+use skein_values::volume_replicas::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
 
 pub(crate) const NAMESPACE: &str = "Namespace";
 pub(crate) const CLAIM: &str = "PersistentVolumeClaim";

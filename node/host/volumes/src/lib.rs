@@ -1,5 +1,5 @@
 //! Replicated volumes on one machine: their copies on disk, their replication, and their mounts. Which node does what is decided in
-//! `skein_model::copies`; the daemon passes that on through [`Host`].
+//! `skein_model::volume_replicas`; the daemon passes that on through [`Host`].
 //!
 //! A container's write goes through ext4, a loop device and a FUSE file to the volume's *worker*, which writes the local copy and sends the
 //! blocks to the *receivers* of other nodes. A *keeper* holds the FUSE connection, so that the worker can be replaced under load. The

@@ -285,7 +285,7 @@ pub fn check_update(
         let has_class =
             |claim: &Map<String, Value>| claim.get("spec").is_some_and(|it| it["storageClassName"].is_string());
         let was_left_out = !has_class(&new);
-        crate::copies::keep_class(&shown, &mut new);
+        crate::volume_replicas::keep_class(&shown, &mut new);
         let kept = Problem::lenient("spec.storageClassName", "it is left out, and stays as it is");
         warnings.extend((was_left_out && has_class(&new)).then(|| kept.as_warning()));
     }

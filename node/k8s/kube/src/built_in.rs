@@ -1,7 +1,7 @@
 //! Built-in objects: the roles of `authorize`, the classes of volumes and snapshots, and the system PriorityClasses.
 
 use serde_json::{Value, json};
-use skein_values::{copies, kind};
+use skein_values::{kind, volume_replicas};
 
 use crate::authorize;
 
@@ -58,13 +58,13 @@ fn copies_class() -> Value {
     let mut class = json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
-        "metadata": {"name": copies::CLASS},
-        "provisioner": copies::PROVISIONER,
+        "metadata": {"name": volume_replicas::CLASS},
+        "provisioner": volume_replicas::PROVISIONER,
         "allowVolumeExpansion": true,
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",
     });
-    class["parameters"][copies::COUNT_PARAMETER] = copies::DEFAULT_COUNT.to_string().into();
+    class["parameters"][volume_replicas::COUNT_PARAMETER] = volume_replicas::DEFAULT_COUNT.to_string().into();
     class
 }
 
@@ -72,8 +72,8 @@ fn snapshot_class() -> Value {
     json!({
         "apiVersion": "snapshot.storage.k8s.io/v1",
         "kind": "VolumeSnapshotClass",
-        "metadata": {"name": copies::CLASS, "annotations": {"snapshot.storage.kubernetes.io/is-default-class": "true"}},
-        "driver": copies::PROVISIONER,
+        "metadata": {"name": volume_replicas::CLASS, "annotations": {"snapshot.storage.kubernetes.io/is-default-class": "true"}},
+        "driver": volume_replicas::PROVISIONER,
         "deletionPolicy": "Delete",
     })
 }

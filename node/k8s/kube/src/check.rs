@@ -134,7 +134,7 @@ fn text_fault(check: Check, text: &str) -> Option<String> {
     let unless = |holds: bool, why: &str| (!holds).then(|| why.to_owned());
     match check {
         Check::DnsLabel => dns_label(text),
-        Check::Driver if text == skein_values::copies::PROVISIONER => None,
+        Check::Driver if text == skein_values::volume_replicas::PROVISIONER => None,
         Check::DnsSubdomain | Check::Driver => dns_subdomain(text),
         Check::LabelKey => label_key(text),
         Check::AnnotationKey => label_key(&text.to_ascii_lowercase()),

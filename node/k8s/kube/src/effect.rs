@@ -1,10 +1,10 @@
 //! Warnings for kinds that are stored but not acted on.
 
 use serde_json::{Map, Value};
-use skein_values::copies::PROVISIONER;
 use skein_values::kind;
 use skein_values::shares::{NFS_DRIVER, SMB_DRIVER, Share};
 use skein_values::storage::{is_external_provisioner, is_local_provisioner};
+use skein_values::volume_replicas::PROVISIONER;
 
 use crate::resource::Resource;
 

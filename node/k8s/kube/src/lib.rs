@@ -8,7 +8,6 @@ pub mod body;
 pub mod built_in;
 pub mod check;
 pub mod convert;
-pub mod copies;
 pub mod defaults;
 pub mod discovery;
 pub mod effect;
@@ -30,6 +29,7 @@ pub mod table;
 pub mod tolerated;
 pub mod usage;
 pub mod validate;
+pub mod volume_replicas;
 pub mod zeros;
 
 pub use skein_values::{quantity, selector, time};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use skein_crdt_state::ObjectKey;
-use skein_model::copies::Usage;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
+use skein_model::volume_replicas::Usage;
 
 use super::Agent;
 use super::pod::{Admission, Pod};

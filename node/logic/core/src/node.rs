@@ -27,7 +27,6 @@ mod bundle;
 mod catch_up;
 mod config;
 mod consistency;
-mod copies;
 mod credentials;
 mod daemons;
 mod decision;
@@ -81,6 +80,7 @@ mod token;
 mod trash;
 mod twin;
 mod unread;
+mod volume_replicas;
 mod votes;
 mod wait;
 mod wiring;
@@ -90,7 +90,6 @@ mod writes;
 
 pub use admission::check_name;
 pub use config::NodeConfig;
-pub use copies::Heir;
 pub use credentials::{MAX_CREDENTIALS_BYTES, MAX_INTRODUCTION, MAX_REMOVALS_BYTES, credentials, removals};
 pub use durability::MAX_PENDING_WRITES;
 pub(crate) use frame::Frame;
@@ -105,6 +104,7 @@ pub use restarts::RestartStatus;
 pub use start::StartError;
 pub use sync::{Differences, DiskMark};
 pub use token::{KnownToken, TOKEN_KIND, TokenSpec};
+pub use volume_replicas::Heir;
 pub(crate) use wait::Wait;
 
 /// Peer connectivity and liveness.
@@ -169,7 +169,7 @@ pub struct Node {
     majority: consistency::Majority,
     pods: pods::PodIndex,
     network: network::Network,
-    copies: copies::Copies,
+    replicas: volume_replicas::VolumeReplicas,
     fitness: fitness::OwnFitness,
     rollback: rollback::Rollback,
     catch_up: catch_up::CatchUp,

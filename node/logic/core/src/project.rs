@@ -23,7 +23,6 @@ use skein_netplan::endpoints::NameIn;
 mod autoscaling;
 mod budgets;
 mod conflict;
-mod copies;
 mod custom;
 mod endpoints;
 mod event;
@@ -43,6 +42,7 @@ mod slot_pods;
 mod stored;
 mod terminating;
 mod trouble;
+mod volume_replicas;
 mod volumes;
 mod workload;
 

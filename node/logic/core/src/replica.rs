@@ -1,6 +1,6 @@
 //! One node's part in one volume: making the first copy, promotion, receiving and discarding.
 //!
-//! What a primary does is in `primary`. The rules that keep flushed writes are in `skein_model::copies`; these follow from them:
+//! What a primary does is in `primary`. The rules that keep flushed writes are in `skein_model::volume_replicas`; these follow from them:
 //!
 //! 1. The local record may be stale, or a decision that no majority accepts. So it only suggests what to propose. Whatever could lose a
 //!    write, such as serving or deleting a copy, waits until this node's own proposal is acknowledged.
@@ -21,7 +21,7 @@ use std::time::Duration;
 use skein_crdt_state::ObjectKey;
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Rng};
-use skein_model::copies::{CopyState, Link, Observed, Order, Record, Service, Source, Usage, Volume};
+use skein_model::volume_replicas::{CopyState, Link, Observed, Order, Record, Service, Source, Usage, Volume};
 
 mod failing;
 mod primary;

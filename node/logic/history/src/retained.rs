@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::object::FieldEdit;
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, Scalar};
-use skein_model::copies::{COUNT_PARAMETER, DEFAULT_COUNT, Note, PROVISIONER};
 use skein_model::objects::home::FolderState;
 use skein_model::objects::volume_claim::{Flag, VOLUME_KIND, VOLUME_PREFIX, VOLUMES_FOLDER, VolumeClaim, volume_name};
+use skein_model::volume_replicas::{COUNT_PARAMETER, DEFAULT_COUNT, Note, PROVISIONER};
 
 use crate::object::set;
 use crate::{Fields, Name, Object, Write};

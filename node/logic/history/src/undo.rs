@@ -29,7 +29,7 @@ use skein_crdt_state::{Edit, ObjectKey, Scalar, layout};
 use skein_model::custom::{self, DEFINITION_KIND};
 use skein_model::objects::volume_claim::snapshots::project::FIRST_APPLY_NOTE;
 use skein_model::objects::volume_claim::trash::DISPLACED_ANNOTATION;
-use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
+use skein_values::volume_replicas::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
 
 pub use self::data::{CONVERTER, Data};
 pub use self::json::{merge_patch, rewrite_uids};

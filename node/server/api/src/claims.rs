@@ -6,11 +6,11 @@ use serde_json::Value;
 use skein_kube::admission::{Prepared, storable};
 use skein_kube::resource::{self, NAMESPACES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES};
 use skein_kube::status::{Problem, Status};
-use skein_model::copies::PROVISIONER;
 use skein_model::objects::terminating::{CLAIM_PROTECTION, NAMESPACE_CONTENT, VOLUME_PROTECTION};
 use skein_model::objects::volume_claim::{Flag, VOLUME_PREFIX, named_by};
 use skein_model::release::Feature;
 use skein_model::request::WriteOp;
+use skein_model::volume_replicas::PROVISIONER;
 use skein_values::storage;
 
 use super::backend::{ApiRef, Rendered};

@@ -395,6 +395,6 @@ fn name_of(part: &Part) -> String {
 }
 
 fn conversion(cluster: &Cluster, name: &str, dry_run: bool) -> ConvertRequest {
-    let class = skein_values::copies::CLASS.to_owned();
+    let class = skein_values::volume_replicas::CLASS.to_owned();
     ConvertRequest { namespace: cluster.namespace.clone(), name: name.to_owned(), class, size: None, dry_run }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn convert(client: &Client, request: ConvertRequest) -> Result<
 /// # Errors
 /// When the daemon is unreachable.
 pub(crate) async fn is_interrupted(client: &Client, namespace: &str, name: &str) -> Result<bool, ClientError> {
-    let class = skein_values::copies::CLASS.to_owned();
+    let class = skein_values::volume_replicas::CLASS.to_owned();
     let request = ConvertRequest { namespace: namespace.into(), name: name.into(), class, size: None, dry_run: true };
     match client.post("/skein/v1/convert", &json!(request)).await {
         // With 422 it is one that cannot be finished now.

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
-use skein_values::copies::{
+use skein_values::json::elements;
+use skein_values::volume_replicas::{
     CHECK_ANNOTATION, CHECKED_CONDITION, HEALTHY_CONDITION, HELD_REASON, RELEASE_PREFIX, SALVAGE_ANNOTATION,
     SALVAGED_CONDITION,
 };
-use skein_values::json::elements;
 
 use super::path_of;
 use crate::client::Client;

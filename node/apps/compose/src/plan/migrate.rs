@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use skein_values::copies::{CLASS, RESTORING_ANNOTATION};
+use skein_values::volume_replicas::{CLASS, RESTORING_ANNOTATION};
 use skein_values::volumes::size_for;
 
 pub use self::back::{Export, Target, exports};

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{DockerContainer, Step, capacity, docker, is_finished, is_stopped, stop, switch};
 use crate::cluster::{self, Cluster, Record, annotation, name_of, needs, summary_of};
-use crate::copies;
+use crate::copied_files;
 use crate::files::Files;
 use crate::json::Json as _;
 use crate::names::{COPIES, PROJECT, START_AFTER, WORKLOAD};
@@ -108,7 +108,7 @@ pub(super) fn resume(cluster: &Cluster, chosen: &[&Value], starting: &[&str], he
         let holders = take_copies(&mut new, here, &mut planned.warnings)?;
         let [was, is] = [old, &new].map(|one| &one["spec"]["template"]);
         let is_same = [COPIES, START_AFTER].iter().all(|key| annotation(was, key) == annotation(is, key));
-        let is_held = |holder: &&Value| copies::holders(was).any(|name| name == name_of(holder));
+        let is_held = |holder: &&Value| copied_files::holders(was).any(|name| name == name_of(holder));
         planned.starting.extend(holders.iter().filter(|one| !is_held(one)).cloned().map(Step::Apply));
         if old["kind"] == "Job" && (is_finished(old) || !is_same) {
             let ended = Step::AwaitEnd(vec![name_of(old).to_owned()]);
@@ -117,7 +117,8 @@ pub(super) fn resume(cluster: &Cluster, chosen: &[&Value], starting: &[&str], he
             planned.starting.extend((!is_same).then(|| Step::Apply(new.clone())));
             planned.starting.push(switch(old, true));
         }
-        let is_dropped = |holder: &&Value| is_held(holder) && copies::holders(is).all(|name| name != name_of(holder));
+        let is_dropped =
+            |holder: &&Value| is_held(holder) && copied_files::holders(is).all(|name| name != name_of(holder));
         planned.starting.extend(cluster.own().filter(is_dropped).cloned().map(Step::Delete));
     }
     Ok(planned)
@@ -135,11 +136,11 @@ fn take_copies(workload: &mut Value, here: &Here, warnings: &mut Vec<Problem>) -
     }
     match here.source() {
         _ if summary.copies.is_empty() => Ok(Vec::new()),
-        Some(folder) => copies::take(workload, &folder, here.files, &here.record.salt).map_err(|why| {
+        Some(folder) => copied_files::take(workload, &folder, here.files, &here.record.salt).map_err(|why| {
             Problem::plain(format!("{services}: {why}; nothing was changed. Mend that, or: skein compose up"))
         }),
         None => {
-            let sources = Vec::from_iter(summary.copies.iter().map(copies::Copied::shown)).join(", ");
+            let sources = Vec::from_iter(summary.copies.iter().map(copied_files::Copied::shown)).join(", ");
             let places = here.record.places.join(" or ");
             warnings.push(Problem::plain(format!(
                 "{services} keeps its copy of {sources}; for edits, run skein compose restart at {places}"
@@ -159,10 +160,10 @@ pub fn outdated(cluster: &Cluster, services: &[String], here: &Here) -> Vec<Stri
         let mut new = old.clone();
         // Files that this user cannot read may well be the same.
         if (services.is_empty() || summary.services.iter().any(|name| services.contains(name)))
-            && copies::take(&mut new, &folder, here.files, &here.record.salt).is_ok()
+            && copied_files::take(&mut new, &folder, here.files, &here.record.salt).is_ok()
             && annotation(&new["spec"]["template"], COPIES) != annotation(&old["spec"]["template"], COPIES)
         {
-            let sources = Vec::from_iter(summary.copies.iter().map(copies::Copied::shown)).join(" or ");
+            let sources = Vec::from_iter(summary.copies.iter().map(copied_files::Copied::shown)).join(" or ");
             let names = summary.services.join(" ");
             lines.push(format!(
                 "{names} has a copy of {sources} from before an edit; to take it: skein compose restart {names}"

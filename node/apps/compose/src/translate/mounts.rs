@@ -11,7 +11,7 @@ use skein_values::wording::PATH_TIE;
 
 use super::{Pod, Translator, UNNAMED, at, key_for};
 use crate::cluster::{CLAIM, annotation, name_of};
-use crate::copies::{Copied, Form, MAX_COPIED_BYTES, SINGLE, form_of, read_all};
+use crate::copied_files::{Copied, Form, MAX_COPIED_BYTES, SINGLE, form_of, read_all};
 use crate::files::Entry;
 use crate::files::{has_drive, with_slashes};
 use crate::json::Json as _;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skein_values::copies::Remedy;
+use skein_values::volume_replicas::Remedy;
 
 use super::NOW_MS;
 use crate::{

@@ -23,8 +23,8 @@ use super::quantity::{Quantity, format_bytes};
 use super::selector::LabelSelector;
 use super::terminating::Deletion;
 use super::volume_claim::{self, LOCAL_CLASS, VOLUME_CLAIM_KIND, VOLUME_KIND, VOLUMES_FOLDER, VolumeClaim};
-use crate::copies;
 use crate::runtime::storage::NfsExport;
+use crate::volume_replicas;
 
 /// The note with the key of the claim that a volume is bound to, without [`NOTE_PREFIX`].
 const CLAIM_NOTE: &str = "claim";
@@ -174,7 +174,7 @@ impl PersistentVolume {
             provisioner,
             node: volume_claim::node(state),
             folder: FolderState::of(state),
-            is_copied: spec["csi"]["driver"] == copies::PROVISIONER,
+            is_copied: spec["csi"]["driver"] == volume_replicas::PROVISIONER,
             snapshot: volume_claim::earliest(state, SNAPSHOT_NOTE).and_then(|key| key.parse().ok()),
             deletion: Deletion::of(state),
             class: text(&spec["storageClassName"]),
@@ -212,7 +212,7 @@ impl PersistentVolume {
             Self::bind(key),
         ];
         if claim.is_copied {
-            edits.push(text("spec.csi.driver", copies::PROVISIONER));
+            edits.push(text("spec.csi.driver", volume_replicas::PROVISIONER));
             edits.push(text("spec.csi.volumeHandle", &key.uid(cluster).to_string()));
         } else {
             edits.push(text("spec.local.path", &volume_claim::folder(key, cluster)));

@@ -7,7 +7,7 @@ use skein_crdt_state::{Kind, Store};
 use skein_values::kind::STORAGE_CLASS_KIND;
 use skein_values::storage::{self, LOCAL_CLASS};
 
-use crate::copies;
+use crate::volume_replicas;
 
 /// A class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -36,12 +36,12 @@ pub struct StorageClasses {
 
 impl StorageClass {
     fn of(class: &Value) -> Self {
-        let count = class["parameters"][copies::COUNT_PARAMETER].as_str().and_then(|text| text.parse().ok());
+        let count = class["parameters"][volume_replicas::COUNT_PARAMETER].as_str().and_then(|text| text.parse().ok());
         StorageClass {
             waits_for_pod: class["volumeBindingMode"] == "WaitForFirstConsumer",
-            copies: (class["provisioner"] == copies::PROVISIONER)
-                .then(|| count.unwrap_or(copies::DEFAULT_COUNT).clamp(1, copies::MAX_COUNT)),
-            spans_sites: class["parameters"][copies::SITES_PARAMETER] == copies::ANY_SITE,
+            copies: (class["provisioner"] == volume_replicas::PROVISIONER)
+                .then(|| count.unwrap_or(volume_replicas::DEFAULT_COUNT).clamp(1, volume_replicas::MAX_COUNT)),
+            spans_sites: class["parameters"][volume_replicas::SITES_PARAMETER] == volume_replicas::ANY_SITE,
             is_local: class["provisioner"].as_str().is_some_and(storage::is_local_provisioner),
             retains: class["reclaimPolicy"] == "Retain",
         }
@@ -52,8 +52,8 @@ impl StorageClasses {
     /// Reads them.
     #[must_use]
     pub fn read(store: &Store) -> Self {
-        let built_in = StorageClass { copies: Some(copies::DEFAULT_COUNT), ..StorageClass::default() };
-        let mut by_name = BTreeMap::from([(copies::CLASS.to_owned(), built_in)]);
+        let built_in = StorageClass { copies: Some(volume_replicas::DEFAULT_COUNT), ..StorageClass::default() };
+        let mut by_name = BTreeMap::from([(volume_replicas::CLASS.to_owned(), built_in)]);
         let (kind, mut marked) = (Kind::new(STORAGE_CLASS_KIND), Vec::new());
         let mut external = BTreeMap::new();
         for object in store.live(&kind) {

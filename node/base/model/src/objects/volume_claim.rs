@@ -13,7 +13,7 @@ use super::home::FolderState;
 use super::owner::OwnerReference;
 use super::persistent_volume::{PersistentVolume, VolumeRequest};
 use super::terminating::Deletion;
-use crate::copies::{self, Note};
+use crate::volume_replicas::{self, Note};
 
 pub mod provisioning;
 pub mod revival;
@@ -86,7 +86,7 @@ pub struct VolumeClaim {
     pub born: Hlc,
     /// Why no directory can be provisioned; empty if one can.
     pub refusal: String,
-    /// Whether it is replicated, see [`crate::copies`].
+    /// Whether it is replicated, see [`crate::volume_replicas`].
     pub is_copied: bool,
     /// Its controller's uid, if any.
     pub owner: Option<String>,
@@ -231,9 +231,9 @@ fn refusal(state: &ObjectState) -> Option<String> {
     match text("spec.storageClassName") {
         None => {}
         Some(class) if is_local_name(class) || Flag::Local.is_on(state) => {}
-        Some(copies::CLASS) => {
+        Some(volume_replicas::CLASS) => {
             let needs = "a majority of the voters, all nodes upgraded, and no selector or volumeName";
-            return Some(format!("the class {} needs {needs}", copies::CLASS));
+            return Some(format!("the class {} needs {needs}", volume_replicas::CLASS));
         }
         Some("") => {
             return Some("none is made for the empty class; write one, or leave out storageClassName".to_owned());

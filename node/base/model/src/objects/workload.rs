@@ -15,7 +15,7 @@ use super::spec::WorkloadSpec;
 use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, is_of_template, template_hash};
 use super::terminating::is_in_foreground_deletion;
 use super::volume_claim::has_network_claims;
-use crate::copies::has_copied_claims;
+use crate::volume_replicas::has_copied_claims;
 
 /// The maximum replicas per workload. Larger values, possible only after a merge, are clamped.
 pub const MAX_REPLICAS: u32 = 10_000;

@@ -84,7 +84,7 @@ impl Undo {
         let stored = stored.as_ref().map(|class| &*class.value);
         let provisioner = stored.and_then(|class| class["provisioner"].as_str());
         let is_local = provisioner.map_or_else(|| is_local_name(class), is_local_provisioner);
-        Ok(skein_kube::copies::count(class, stored).map(Form::Copies).or(is_local.then_some(Form::Folder)))
+        Ok(skein_kube::volume_replicas::count(class, stored).map(Form::Copies).or(is_local.then_some(Form::Folder)))
     }
 
     /// Finds all that would keep the data from its new claim, before the present one is touched.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-use skein_values::copies::RESTORING_ANNOTATION;
 use skein_values::rank::Rank;
 use skein_values::url::encode;
 use skein_values::verb::Verb;
+use skein_values::volume_replicas::RESTORING_ANNOTATION;
 
 use super::Restore;
 use super::plan::{Plan, Step, without_owners};

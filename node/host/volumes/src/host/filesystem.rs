@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skein_kernel::loop_device::LoopDevice;
-use skein_values::copies::RELEASE_PREFIX;
+use skein_values::volume_replicas::RELEASE_PREFIX;
 
 use super::damage::{self, Salvage};
 use super::mounts::find_device;

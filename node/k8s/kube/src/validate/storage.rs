@@ -1,7 +1,7 @@
 //! Validation of VolumeSnapshots, and of the classes of replicated volumes and their snapshots.
 
 use serde_json::{Map, Value};
-use skein_values::copies::{ANY_SITE, COUNT_PARAMETER, MAX_COUNT, ONE_SITE, PROVISIONER, SITES_PARAMETER};
+use skein_values::volume_replicas::{ANY_SITE, COUNT_PARAMETER, MAX_COUNT, ONE_SITE, PROVISIONER, SITES_PARAMETER};
 
 use super::is_empty;
 use crate::status::Problem;

@@ -5,7 +5,6 @@
 mod admitted;
 mod adoption;
 mod affinity;
-mod copies;
 mod cron_jobs;
 mod daemon_sets;
 mod data;
@@ -28,5 +27,6 @@ mod shutdown;
 mod snapshots;
 mod stateful_sets;
 mod terminating;
+mod volume_replicas;
 mod volumes;
 pub(crate) mod world;

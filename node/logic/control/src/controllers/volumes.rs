@@ -23,9 +23,9 @@ use crate::scheduler::{Ask, ClusterCapacity};
 use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView};
 
 mod binding;
-mod copies;
 mod external;
 pub(super) mod reclaim;
+mod replicas;
 mod users;
 
 /// Maximum writes per claim of a scheduled pod: two binding notes and the node.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use skein_crdt_state::{ObjectKey, StoreChange};
 use skein_gossip::NodeId;
-use skein_model::copies;
 use skein_model::devices::DEVICES;
 use skein_model::objects::NODE_KIND;
 use skein_model::status::{ARCHITECTURES, STORAGE};
+use skein_model::volume_replicas;
 
 /// Maximum number of tracked changes; more force a full rebuild.
 const MAX_NOTED: usize = 100_000;
@@ -49,7 +49,11 @@ impl Changes {
                 StoreChange::Report(node, section)
                     if matches!(
                         &**section,
-                        "node" | STORAGE | DEVICES | copies::REPORT_SECTION | skein_model::fitness::REPORT_SECTION
+                        "node"
+                            | STORAGE
+                            | DEVICES
+                            | volume_replicas::REPORT_SECTION
+                            | skein_model::fitness::REPORT_SECTION
                     ) =>
                 {
                     self.nodes.insert(*node);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use skein_crdt_state::{Kind, ObjectState, Store};
 use skein_gossip::NodeId;
-use skein_model::copies;
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::budget::{BUDGET_KIND, Budget};
 use skein_model::objects::inter_pod::Labels;
@@ -15,6 +14,7 @@ use skein_model::objects::priority::{PRIORITY_CLASS_KIND, PriorityClasses};
 use skein_model::objects::quota::{QUOTA_KIND, Quota};
 use skein_model::objects::storage_class::StorageClasses;
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
+use skein_model::volume_replicas;
 
 use super::changes::Changes;
 use super::images::Architectures;
@@ -35,11 +35,11 @@ pub struct Policies {
     /// The StorageClasses.
     pub classes: Arc<StorageClasses>,
     /// The replicated volumes.
-    pub copied: Arc<copies::Volumes>,
+    pub copied: Arc<volume_replicas::Volumes>,
     /// The members that can keep copies.
     pub copy_hosts: Arc<BTreeSet<NodeId>>,
     /// What those report about their copies.
-    pub copy_reports: Arc<BTreeMap<NodeId, copies::Report>>,
+    pub copy_reports: Arc<BTreeMap<NodeId, volume_replicas::Report>>,
     /// What images run on.
     pub architectures: Arc<Architectures>,
 }
@@ -88,22 +88,23 @@ impl Policies {
 
     fn refresh_copies(&mut self, store: &Store, changes: &Changes) {
         if changes.everything || changes.objects.iter().any(|key| key.kind().as_str() == NAMESPACE_KIND) {
-            self.copied = Arc::new(copies::read_all(store));
+            self.copied = Arc::new(volume_replicas::read_all(store));
         }
-        for volume in changes.objects.iter().filter_map(copies::volume_of) {
-            copies::refresh(Arc::make_mut(&mut self.copied), store, volume);
+        for volume in changes.objects.iter().filter_map(volume_replicas::volume_of) {
+            volume_replicas::refresh(Arc::make_mut(&mut self.copied), store, volume);
         }
         let active = store.members().active();
-        let is_host = |node: &NodeId| active.contains(node) && store.report(node, copies::REPORT_SECTION).is_some();
+        let is_host =
+            |node: &NodeId| active.contains(node) && store.report(node, volume_replicas::REPORT_SECTION).is_some();
         if changes.members || changes.nodes.iter().any(|node| is_host(node) != self.copy_hosts.contains(node)) {
             self.copy_hosts = Arc::new(active.iter().copied().filter(is_host).collect());
         }
         if changes.members {
-            let report = |node: &NodeId| Some((*node, copies::Report::of(store, node)?));
+            let report = |node: &NodeId| Some((*node, volume_replicas::Report::of(store, node)?));
             self.copy_reports = Arc::new(active.iter().filter_map(report).collect());
         }
         for node in &changes.nodes {
-            let report = copies::Report::of(store, node).filter(|_| active.contains(node));
+            let report = volume_replicas::Report::of(store, node).filter(|_| active.contains(node));
             if report.as_ref() != self.copy_reports.get(node) {
                 let reports = Arc::make_mut(&mut self.copy_reports);
                 reports.remove(node);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::{NodeId, Now};
-use skein_model::copies::has_copied_claims;
 use skein_model::objects::POD_KIND;
 use skein_model::objects::inter_pod::INDEX_MARK;
 use skein_model::objects::needs::{PodNeeds, text_map};
@@ -17,6 +16,7 @@ use skein_model::slot::attempts::{Attempts, Removal};
 use skein_model::slot::past::Past;
 use skein_model::slot::{self, Bids, SLOT_KIND, Value, WORKLOAD_DEPTH};
 use skein_model::status::PodStatus;
+use skein_model::volume_replicas::has_copied_claims;
 
 use super::cache::{CachedObject, CachedObjects, CachedPod, CachedViews, Parsed};
 use super::changes::Changes;

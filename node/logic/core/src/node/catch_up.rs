@@ -107,7 +107,7 @@ impl Node {
         self.paths_changed(now);
         self.update_network(now);
         self.run_daemons(now);
-        self.copies.is_due = true;
+        self.replicas.is_due = true;
         self.agent.handle(now, agent::Input::CaughtUp);
     }
 

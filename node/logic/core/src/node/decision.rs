@@ -30,8 +30,8 @@ use skein_model::custom;
 use skein_model::release::Feature;
 use skein_model::request::{Durability, RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
 
-use super::copies::FIRST_OWN_REQUEST;
 use super::spread::batches;
+use super::volume_replicas::FIRST_OWN_REQUEST;
 use super::{Effect, Frame, Wait};
 
 mod acceptor;

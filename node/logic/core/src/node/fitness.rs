@@ -61,8 +61,8 @@ impl Node {
         let fitness = Fitness {
             faults: self.faults(now.mono),
             free_bytes: self.fitness.findings.free_bytes,
-            failing_volumes: self.copies.failing.iter().take(MAX_VOLUMES).map(ToString::to_string).collect(),
-            failed_volumes: self.copies.failed.iter().take(MAX_VOLUMES).map(ToString::to_string).collect(),
+            failing_volumes: self.replicas.failing.iter().take(MAX_VOLUMES).map(ToString::to_string).collect(),
+            failed_volumes: self.replicas.failed.iter().take(MAX_VOLUMES).map(ToString::to_string).collect(),
         };
         let mut has_changed = self.tell_agent_of_fitness(now, &fitness);
         if fitness != self.fitness.current {
@@ -70,7 +70,7 @@ impl Node {
             self.fitness.current = fitness;
             self.tell_election_of_disk(now);
             self.fitness.is_published = false;
-            self.copies.is_due = true;
+            self.replicas.is_due = true;
             has_changed = true;
         }
         if !self.fitness.is_published && self.catch_up.done && !self.departure.has_left() && self.reports_fitness() {
@@ -136,7 +136,7 @@ impl Node {
             fault(Part::StateDisk, Failure::Refusing, format!("the disk of its data directory takes no writes: {why}"))
         });
         let copies = self
-            .copies
+            .replicas
             .is_disk_full
             .then(|| fault(Part::VolumeDisk, Failure::Full, "the disk of its replicated volumes is full".to_owned()));
         let network = self

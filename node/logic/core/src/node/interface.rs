@@ -9,7 +9,6 @@ use skein_crdt_state::rotations::Rotation;
 use skein_crdt_state::{Envelope, ObjectKey, Record};
 use skein_election::Leadership;
 use skein_gossip::{NodeId, Offence};
-use skein_model::copies::{Inventory, Order};
 use skein_model::fitness::{Findings, Scarcity};
 use skein_model::lease::Fence;
 use skein_model::paths::Link;
@@ -18,6 +17,7 @@ use skein_model::request::{
     AdmissionError, AdmissionRequest, LeaveError, RequestId, RotateError, WriteError, WriteReply, WriteRequest,
 };
 use skein_model::runtime::{RuntimeAction, RuntimeEvent};
+use skein_model::volume_replicas::{Inventory, Order};
 use skein_model::witness;
 use skein_netplan::planner::{Host, Observed};
 

@@ -13,9 +13,9 @@ use skein_model::lease::{Fence, Ticket};
 use skein_model::release::Feature;
 use skein_model::request::{RequestId, WriteOp, WriteRequest};
 
-use super::copies::FIRST_OWN_REQUEST;
 use super::decision::By;
 use super::durability::placeholder_write;
+use super::volume_replicas::FIRST_OWN_REQUEST;
 use super::{Effect, Node, Wait};
 
 /// The id of the one open write of the record.
@@ -109,7 +109,7 @@ impl Node {
         self.restarts.tickets = fences.iter().map(|fence| fence.ticket).collect();
         self.note_restored_fences(now, &fences);
         self.agent.handle(now, agent::Input::Fences(fences));
-        self.copies.is_due = true;
+        self.replicas.is_due = true;
     }
 
     /// Whether a peer's part in elections is ignored, since it would not wait as a leader (rule 7).
@@ -135,7 +135,7 @@ impl Node {
         if !(self.restarts.all.expire(now.mono) || has_changed) {
             return false;
         }
-        self.copies.is_due = true;
+        self.replicas.is_due = true;
         self.project(now, &BTreeSet::new());
         self.want_reconcile(now);
         true

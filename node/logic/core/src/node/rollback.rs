@@ -219,7 +219,7 @@ impl Node {
             self.election.handle(now, election::Input::RolledBack { term: witness.term });
             self.node_event(now, true, ("RolledBack", "disk"), NOTICE.to_owned());
             self.effects.push_back(Effect::Notice(NOTICE.to_owned()));
-            self.copies.is_due = true;
+            self.replicas.is_due = true;
             self.timers.set(Wait::RegainVote, now.mono + COMPARE_INTERVAL);
         }
         if self.rollback.steps.awaits_vote {

@@ -272,7 +272,7 @@ impl Node {
                 Wait::Paths => self.report_paths(now),
                 Wait::Site => self.update_sites(now),
                 Wait::Daemons => self.run_daemons(now),
-                Wait::Copies => self.copies.is_due = true,
+                Wait::Copies => self.replicas.is_due = true,
                 Wait::Trash => self.trash_is_due(now),
                 // Each input ends with a look at these.
                 Wait::Fitness | Wait::Restarts | Wait::Group | Wait::Witness => {}
@@ -338,7 +338,7 @@ impl Node {
         }
         let before = std::mem::replace(&mut self.peers.alive, alive.clone());
         self.election.handle(now, ToElection::Alive(alive));
-        self.copies.is_due = true;
+        self.replicas.is_due = true;
         let changed: BTreeSet<NodeId> = before.symmetric_difference(&self.peers.alive).copied().collect();
         self.project(now, &BTreeSet::new());
         self.want_reconcile(now);
@@ -379,7 +379,7 @@ impl Node {
     }
 
     pub(super) fn hear_agent(&mut self, now: Now, output: agent::Output) {
-        self.copies.is_due = true;
+        self.replicas.is_due = true;
         match output {
             agent::Output::Act(action) => self.effects.push_back(Effect::Act(action)),
             agent::Output::Network(network) => self.pod_network(now, network),

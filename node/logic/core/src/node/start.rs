@@ -166,7 +166,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64, now: 
         majority: super::consistency::Majority::default(),
         pods: super::pods::PodIndex::default(),
         network: super::network::Network::default(),
-        copies: super::copies::Copies::new(skein_model::copies::read_all(&store)),
+        replicas: super::volume_replicas::VolumeReplicas::new(skein_model::volume_replicas::read_all(&store)),
         fitness: super::fitness::OwnFitness::default(),
         rollback: super::rollback::Rollback::default(),
         catch_up: super::catch_up::CatchUp::default(),

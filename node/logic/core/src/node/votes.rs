@@ -7,10 +7,10 @@ use skein_crdt_state::{Kind, ObjectKey, ObjectState, Scalar, StoreChange, WriteI
 use skein_election::{self as election, Preferences};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
-use skein_model::copies::Record;
 use skein_model::lease::Fence;
 use skein_model::objects::{NAMESPACE_KIND, NODE_KIND};
 use skein_model::release::Feature;
+use skein_model::volume_replicas::Record;
 use skein_model::votes::{CHOICE, CHOICE_KEY, OfflineError, REPORT_SECTION, Report, Votes};
 use skein_model::witness::{self, Health, Reply};
 use skein_values::kind::SYSTEM_NAMESPACE;

@@ -11,7 +11,6 @@ use skein_gossip::NodeId;
 pub(super) use skein_values::kind::POD_KIND;
 
 use skein_control::controllers::WorkloadKind;
-use skein_model::copies;
 use skein_model::devices::{self, DEVICES};
 use skein_model::lease::restart::{self, Awaited};
 use skein_model::objects::account::{ACCOUNT_KIND, Account};
@@ -25,6 +24,7 @@ use skein_model::objects::{DAEMON_SET_KIND, DEPLOYMENT_KIND, NAMESPACE_KIND};
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::{Bids, SLOT_KIND, pod_uid};
 use skein_model::status::{Bid, NodeStatus, PodStatus, STORAGE, storage_of};
+use skein_model::volume_replicas;
 use skein_netplan::ingress;
 use skein_netplan::objects::{RANGE_KIND, range_of};
 use skein_netplan::service::SERVICE_KIND;
@@ -83,7 +83,7 @@ pub(super) struct Indexes {
     pub(super) autoscaling: Autoscaling,
     /// Which node has the data of a claim.
     pub(super) homes: BTreeMap<ObjectKey, NodeId>,
-    pub(super) copied: copies::Volumes,
+    pub(super) copied: volume_replicas::Volumes,
     /// The Services to which each node's own address leads.
     balancers: BTreeSet<ObjectKey>,
     /// The DaemonSets: how many pods they want follows from the nodes.
@@ -152,7 +152,7 @@ impl Indexes {
                         nodes.insert(*node);
                         self.learn_bids(sources, *node, &mut open);
                     }
-                    copies::REPORT_SECTION => open.extend(self.copies_on(*node)),
+                    volume_replicas::REPORT_SECTION => open.extend(self.copies_on(*node)),
                     "events" => drop(open.insert(Unit::Events(*node))),
                     "scheduling" => self.scheduled(sources, *node, &mut open),
                     AUTOSCALING => open.extend(self.autoscaling.learn(sources.store, *node)),
@@ -391,7 +391,7 @@ impl Indexes {
             open.extend(self.makers.learn(sources.store, key));
             open.extend(self.budgets.of_workload(key));
         }
-        if let Some(volume) = copies::volume_of(key) {
+        if let Some(volume) = volume_replicas::volume_of(key) {
             let is_record = volume != *key;
             open.extend(self.learn_copies(sources, volume));
             if is_record {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skein_gossip::Instant;
-use skein_model::copies::Usage;
+use skein_model::volume_replicas::Usage;
 
 use super::{Replica, ReplicaInputs};
 

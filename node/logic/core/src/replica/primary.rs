@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::RngExt;
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Rng};
-use skein_model::copies::{Link, Order, Record, Service, Serving, Usage};
+use skein_model::volume_replicas::{Link, Order, Record, Service, Serving, Usage};
 
 use super::{Proposal, ReplicaInputs, Then, Transition};
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use rand::SeedableRng as _;
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::{Instant, NodeId, Rng};
-use skein_model::copies::{Lineage, Note, Serving};
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
+use skein_model::volume_replicas::{Lineage, Note, Serving};
 
 use super::*;
 

@@ -17,7 +17,7 @@ use crate::access::{escalate, pod_account, strict};
 use crate::backend::Rendered;
 use crate::routes::{ApiRequest, Target};
 use crate::state::ApiState;
-use crate::{claims, copies, limits, quotas, services, tenancy, token_secrets, too_early};
+use crate::{claims, limits, quotas, services, tenancy, token_secrets, too_early, volume_replicas};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteKind {
@@ -108,7 +108,7 @@ pub(crate) async fn admit<'s>(
             Step::HomeNames => warnings.extend(crate::home_names::admit(api, call, target, old, new).await?),
             Step::PodAccount => pod_account::is_there(api, target, new).await?,
             Step::ClaimClass => warnings.extend(claims::admit(api, target, new).await?),
-            Step::ReplicatedVolumes => warnings.extend(copies::admit(api, target, current, new).await?),
+            Step::ReplicatedVolumes => warnings.extend(volume_replicas::admit(api, target, current, new).await?),
             Step::Advisers => warnings.extend(advice(api, target, old, new).await?),
             Step::LimitRanges => limits::admit(api, target, current, new).await?,
             Step::WebhookConfigurations => warnings.extend(configured::admit(api, call, target, old, new).await?),

@@ -73,7 +73,7 @@ pub fn exports(project: &Project, cluster: &Cluster, request: &Request) -> Resul
         }
         let mut source = match (volume["spec"]["local"]["path"].as_str(), volume["spec"]["csi"]["driver"].text()) {
             (Some(path), _) => PathBuf::from(path),
-            (None, skein_values::copies::PROVISIONER) => {
+            (None, skein_values::volume_replicas::PROVISIONER) => {
                 format!("mounts/{}/data", claim["metadata"]["uid"].text()).into()
             }
             // Docker mounts a share by itself.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use skein_values::copies::RESTORING_ANNOTATION;
+use skein_values::volume_replicas::RESTORING_ANNOTATION;
 
 use super::{OldVolumes, Planner};
 use crate::cluster::{self, CLAIM, Record, annotation, name_of, summary_of};

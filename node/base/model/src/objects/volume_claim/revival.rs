@@ -25,9 +25,9 @@ use skein_gossip::NodeId;
 
 use super::trash::{Entry, MAX_DISK_PERCENT, ReplicaInfo, Stage};
 use super::{Flag, NODE_NOTE, VOLUME_KIND, VOLUME_NOTE, VOLUME_PREFIX, VOLUMES_FOLDER, VolumeClaim, volume_name};
-use crate::copies::{CopyState, DEFAULT_COUNT, Note, Record, Volume};
 use crate::objects::home::FolderState;
 use crate::objects::persistent_volume::PersistentVolume;
+use crate::volume_replicas::{CopyState, DEFAULT_COUNT, Note, Record, Volume};
 
 /// The note of [`Revived`], without [`NOTE_PREFIX`].
 const NOTE: &str = "revived";

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::ObjectKey;
 pub use skein_retention::{KEEP_MS, MAX_DISK_PERCENT};
 
-use crate::copies::{CopyState, Record};
+use crate::volume_replicas::{CopyState, Record};
 
 /// The annotation by which an undo or a restore says that it displaces a claim's data, which is then never dropped for room. Its value
 /// is that claim's uid. It counts on the claim itself, and on the one that has its name now.
@@ -40,7 +40,7 @@ pub struct ReplicaInfo {
     /// The latest epoch that its copy has seen.
     pub epoch: u64,
     /// `None`: there was none, or the daemon has restarted since the deletion.
-    #[serde(with = "crate::copies::fixed_record")]
+    #[serde(with = "crate::volume_replicas::fixed_record")]
     pub record: Option<Record>,
 }
 

@@ -2,16 +2,16 @@
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
-use skein_model::copies::{Record, Source, Volume};
 use skein_model::objects::home::{FolderState, Home};
 use skein_model::objects::persistent_volume::{PersistentVolume, STORAGE_CLASS_KIND};
 use skein_model::objects::terminating::{CLAIM_PROTECTION, Deletion, DeletionStep, VOLUME_PROTECTION};
 use skein_model::objects::volume_claim::revival::Awaited;
 use skein_model::objects::volume_claim::{Flag, VOLUME_KIND, VolumeClaim, volume_name};
 use skein_model::status::Phase;
+use skein_model::volume_replicas::{Record, Source, Volume};
 use skein_values::storage::ABANDON_ANNOTATION;
 
-use super::copies::{record, running, targets};
+use super::volume_replicas::{record, running, targets};
 use super::volumes::{claim, database, homes, manual, volume, why, with_claim};
 use super::world::World;
 

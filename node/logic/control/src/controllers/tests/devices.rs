@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, NameKey, ObjectKey};
 use skein_model::cause::WAITS_FOR_DEVICE;
-use skein_model::copies::{Inventory, REPORT_SECTION, Report};
 use skein_model::devices::{DEVICES, Listed};
 use skein_model::status::{ContainerPhase, ContainerStatus};
+use skein_model::volume_replicas::{Inventory, REPORT_SECTION, Report};
 
-use super::copies::{record, targets};
+use super::volume_replicas::{record, targets};
 use super::world::{World, deployment};
 
 const STICK: &str = "skein.dev/usb-10c4-ea60";

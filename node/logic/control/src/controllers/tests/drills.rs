@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use skein_model::devices::{DEVICES, Listed};
 
-use super::copies;
+use super::volume_replicas;
 use super::volumes::{claim, with_claim};
 use super::world::{World, deployment};
 use crate::controllers::drill::{Cause, Drill, Loss, OwnImages};
@@ -105,12 +105,12 @@ fn a_claimant_of_the_witness_keeps_the_majority() {
 
 #[test]
 fn a_replicated_volume_moves_only_to_a_whole_copy_and_one_without_forbids_a_drill() {
-    let (mut world, claim) = copies::running(5);
+    let (mut world, claim) = volume_replicas::running(5);
     let loss = without(&mut world, &[1]);
     assert_eq!((loss.moves, causes(&loss)), (1, vec![]));
     assert_eq!(drill(&mut world, OwnImages::new()).obstacle(), None);
     assert_eq!(causes(&without(&mut world, &[1, 2])), [Cause::Volume, Cause::LastCopy]);
-    copies::record(&mut world, &claim, &[1, 2], &[1]);
+    volume_replicas::record(&mut world, &claim, &[1, 2], &[1]);
     assert_eq!(causes(&without(&mut world, &[1])), [Cause::Copying, Cause::LastCopy]);
     assert!(drill(&mut world, OwnImages::new()).obstacle().unwrap().contains("default/data has only one whole copy"));
     world.lose(&[4]);

@@ -3,11 +3,11 @@
 
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
-use skein_model::copies::{DEFAULT_COUNT, Note, Volume};
 use skein_model::objects::DAEMON_SET_KIND;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::{Flag, VolumeClaim, note_network_claims};
 use skein_model::release::Feature;
+use skein_model::volume_replicas::{DEFAULT_COUNT, Note, Volume};
 
 use super::Volumes;
 use crate::controllers::Step;

@@ -12,13 +12,13 @@
 //!    It shows as released only once the pods that were deleted with its claim have stopped.
 
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey};
-use skein_model::copies::{Record, SNAPSHOT_KIND, Volume};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::home::FolderState;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::terminating::{CLAIM_PROTECTION, VOLUME_PROTECTION};
 use skein_model::objects::volume_claim::{VOLUME_KIND, VolumeClaim, volume_name};
 use skein_model::release::Feature;
+use skein_model::volume_replicas::{Record, SNAPSHOT_KIND, Volume};
 use skein_values::kind::SYSTEM_NAMESPACE;
 
 use super::Volumes;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Store};
 use skein_gossip::{NodeId, Now};
-use skein_model::copies::Usage;
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::home::Home;
 use skein_model::objects::persistent_volume::{self, PersistentVolume, VolumeSource, claims_of};
@@ -15,6 +14,7 @@ use skein_model::objects::volume_claim::{
 use skein_model::release::Feature;
 use skein_model::runtime::storage::{Marker, SmbLogin};
 use skein_model::status::Event;
+use skein_model::volume_replicas::Usage;
 
 use super::super::Node;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ObjectKey, Store};
 use skein_gossip::NodeId;
-use skein_values::copies::Remedy;
+use skein_values::volume_replicas::Remedy;
 use skein_values::wording::fallback;
 
 use super::{Check, Inventory, Link, Observed};

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Scalar};
 use skein_gossip::NodeId;
-use skein_model::copies::{self, PROVISIONER, Record, Report, SNAPSHOT_CONTENT_KIND, Source, Volume};
 use skein_model::objects::quantity::format_bytes;
 use skein_model::objects::volume_claim::{VOLUME_KIND, VOLUME_PREFIX, VolumeClaim};
 use skein_model::rendered::{api_names, controller, time};
+use skein_model::volume_replicas::{self, PROVISIONER, Record, Report, SNAPSHOT_CONTENT_KIND, Source, Volume};
 use skein_values::kind::{POD_KIND, SYSTEM_NAMESPACE};
 use skein_values::storage::MOVING_ANNOTATION;
 use skein_values::wording::COPYING;
@@ -30,7 +30,7 @@ struct Shown<'a> {
 impl Indexes {
     /// A claim, a snapshot or a record has changed. Returns the units to render again.
     pub(super) fn learn_copies(&mut self, sources: &Sources<'_>, volume: ObjectKey) -> Vec<Unit> {
-        copies::refresh(&mut self.copied, sources.store, volume.clone());
+        volume_replicas::refresh(&mut self.copied, sources.store, volume.clone());
         // A snapshot without data shows how its source does.
         let waiting = self.copied.values().filter(|volume| volume.record.is_none() && volume.is_snapshot());
         waiting.map(|waiting| waiting.key.clone()).chain([volume]).map(Unit::Object).collect()
@@ -137,8 +137,9 @@ impl Shown<'_> {
         let mut conditions = vec![self.replicated()];
         conditions.extend(self.moving().map(|message| condition("Moving", true, "Copying", &message)));
         let problem = self.indexes.problem(self.sources, self.volume);
-        conditions
-            .extend(problem.map(|message| condition(copies::HEALTHY_CONDITION, false, "VolumeProblem", &message)));
+        conditions.extend(
+            problem.map(|message| condition(volume_replicas::HEALTHY_CONDITION, false, "VolumeProblem", &message)),
+        );
         conditions.extend(self.checked().into_iter().chain(self.salvaged()));
         if !has_grown {
             let message = "the file system grows now if the kernel allows it, otherwise when it is next mounted";
@@ -238,7 +239,7 @@ impl Shown<'_> {
             "deletionPolicy": "Delete",
             "driver": PROVISIONER,
             "source": {"snapshotHandle": uid},
-            "volumeSnapshotClassName": made.value["spec"]["volumeSnapshotClassName"].as_str().unwrap_or(copies::CLASS),
+            "volumeSnapshotClassName": made.value["spec"]["volumeSnapshotClassName"].as_str().unwrap_or(volume_replicas::CLASS),
             "volumeSnapshotRef": snapshot,
         });
         let status = json!({"creationTime": taken_ms * 1_000_000, "readyToUse": true, "restoreSize": bytes, "snapshotHandle": uid});
@@ -273,7 +274,7 @@ impl Shown<'_> {
     /// The answer to the user's request for a scrub.
     fn checked(&self) -> Option<Value> {
         let (kind, request) =
-            (copies::CHECKED_CONDITION, Some(&self.volume.check).filter(|request| !request.is_empty())?);
+            (volume_replicas::CHECKED_CONDITION, Some(&self.volume.check).filter(|request| !request.is_empty())?);
         let report = Report::of(self.sources.store, &self.record.primary);
         let Some(check) =
             report.as_ref().and_then(|report| report.check(&self.volume.key)).filter(|check| check.request == *request)
@@ -305,17 +306,17 @@ impl Shown<'_> {
     /// The answer to the user's request for a salvage.
     fn salvaged(&self) -> Option<Value> {
         if self.volume.awaits_salvage() {
-            return Some(self.pending(copies::SALVAGED_CONDITION, "Salvaging", "has not finished"));
+            return Some(self.pending(volume_replicas::SALVAGED_CONDITION, "Salvaging", "has not finished"));
         }
         let salvage = self.record.salvage.as_ref().filter(|salvage| salvage.request == self.volume.salvage)?;
         let reason = if salvage.has_failed {
             "BeyondRepair"
         } else if salvage.is_held {
-            skein_values::copies::HELD_REASON
+            skein_values::volume_replicas::HELD_REASON
         } else {
             "Salvaged"
         };
-        Some(condition(copies::SALVAGED_CONDITION, !salvage.has_failed, reason, &salvage.summary))
+        Some(condition(volume_replicas::SALVAGED_CONDITION, !salvage.has_failed, reason, &salvage.summary))
     }
 
     /// A condition that waits for the primary.

@@ -1,8 +1,8 @@
 //! Puts what skein-volumes sees of a copy into the core's terms.
 
 use skein_gossip::NodeId;
-use skein_model::copies::{Check, CopyState, Link, Observed, Remedy, Salvage, Service, Serving};
 use skein_model::fitness::coarse;
+use skein_model::volume_replicas::{Check, CopyState, Link, Observed, Remedy, Salvage, Service, Serving};
 use skein_volumes::{LinkState, Observation, State};
 
 /// `has_sums`: whether copies get sums by now.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use skein_crdt_state::{NameKey, ObjectKey};
 use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
-use skein_model::copies::{Note, Record, Source, Volume, note_copied_claims};
 use skein_model::fitness::Part;
 use skein_model::objects::DAEMON_SET_KIND;
 use skein_model::release::Feature;
+use skein_model::volume_replicas::{Note, Record, Source, Volume, note_copied_claims};
 
 use super::Volumes;
 use super::users::User;

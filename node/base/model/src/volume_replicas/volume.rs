@@ -7,7 +7,7 @@ use serde_json::Value;
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, Scalar, Store, WriteId};
 use skein_gossip::NodeId;
-use skein_values::copies::Remedy;
+use skein_values::volume_replicas::Remedy;
 
 use super::{
     CHECK_ANNOTATION, MAX_BYTES, NODES_ANNOTATION, RESTORING_ANNOTATION, Record, Report, SALVAGE_ANNOTATION,

@@ -7,13 +7,13 @@ use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState};
 use skein_gossip::Now;
 use skein_gossip::injected::{self, Bug};
 use skein_history::trash::tombstones;
-use skein_model::copies::{CopyState, Observed, Record};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::persistent_volume::{PersistentVolume, claim_of};
 use skein_model::objects::volume_claim::revival::Revived;
 use skein_model::objects::volume_claim::trash::{DISPLACED_ANNOTATION, Entry, ReplicaInfo};
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND, VOLUME_PREFIX, VolumeClaim, volume_name};
 use skein_model::status::Event;
+use skein_model::volume_replicas::{CopyState, Observed, Record};
 use skein_retention::{Item, KEEP_MS, Policy, Review, Stay, Tombstone};
 
 use crate::node::Node;
@@ -65,7 +65,7 @@ impl Node {
     /// When this node learned of a claim's deletion, in milliseconds since the Unix epoch. Now, if it does not remember.
     #[must_use]
     pub fn claim_deleted_ms(&self, now: Now, claim: &ObjectKey) -> u64 {
-        self.copies.deletions.known.get(claim).map_or(now.wall_ms, |(ms, _)| *ms)
+        self.replicas.deletions.known.get(claim).map_or(now.wall_ms, |(ms, _)| *ms)
     }
 
     /// The copies here that are to go to the trash, and those of `asked`, whose deletion this node may not have heard of.
@@ -75,15 +75,15 @@ impl Node {
             true => key.kind().as_str() == VOLUME_CLAIM_KIND && !self.is_unsaved(key),
             false => asked.contains(key),
         };
-        let copies = self.copies.inventory.iter().flat_map(|inventory| &inventory.copies);
+        let copies = self.replicas.inventory.iter().flat_map(|inventory| &inventory.copies);
         let meant = copies.filter(|(key, observed)| observed.state != CopyState::Absent && is_meant(key));
         meant.map(|(key, observed)| self.entry_of_copy(now, key, observed)).collect()
     }
 
     pub(super) fn entry_of_copy(&self, now: Now, claim: &ObjectKey, observed: &Observed) -> Entry {
-        let record = match self.copies.volumes.get(claim) {
+        let record = match self.replicas.volumes.get(claim) {
             Some(volume) => volume.record.clone(),
-            None => self.copies.deletions.known.get(claim).and_then(|(_, record)| record.clone()),
+            None => self.replicas.deletions.known.get(claim).and_then(|(_, record)| record.clone()),
         };
         let info = ReplicaInfo { state: observed.state, origin: observed.origin, epoch: observed.epoch, record };
         Entry::in_place(claim.clone(), self.claim_deleted_ms(now, claim), Some(info))
@@ -164,7 +164,7 @@ impl Node {
 
     pub(in crate::node) fn as_heir(&self, object: &ObjectState) -> Option<Heir> {
         let revived = Revived::of(object).filter(|revived| revived.node == self.me)?;
-        let copied = self.copies.volumes.get(object.key());
+        let copied = self.replicas.volumes.get(object.key());
         let waits = match copied {
             Some(volume) => volume.stored.is_none(),
             None => {

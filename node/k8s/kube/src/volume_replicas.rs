@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
-use skein_values::copies::{
+use skein_values::kind;
+use skein_values::volume_replicas::{
     ANY_SITE, CLASS, COUNT_PARAMETER, DEFAULT_COUNT, MAX_BYTES, MAX_COUNT, NODES_ANNOTATION, PROVISIONER,
     SITES_PARAMETER, STALE_ANNOTATION,
 };
-use skein_values::kind;
 use skein_values::volumes::FORMER_CLASS_ANNOTATION;
 
 use crate::check;

@@ -2,7 +2,7 @@
 
 use skein_crdt_state::{Edit, Scalar};
 use skein_history::trash::{DAY_MS, EMPTIED_KEY, EMPTIED_NAME, author_of};
-use skein_model::copies::SNAPSHOT_KIND;
+use skein_model::volume_replicas::SNAPSHOT_KIND;
 use skein_retention::{Emptying, Fate, Position, Reason, SpacePressure};
 
 use super::*;

@@ -1,9 +1,9 @@
 //! Admission of claims of replicated volumes: looks up their classes and counts the machines. The rules are evaluated elsewhere.
 
 use serde_json::Value;
-use skein_kube::copies;
 use skein_kube::resource::{NODES, SECRETS, STORAGE_CLASSES};
 use skein_kube::status::Status;
+use skein_kube::volume_replicas;
 use skein_model::sites::{ROAMS_LABEL, SITE_LABEL};
 use skein_model::witness;
 
@@ -26,8 +26,8 @@ pub(super) async fn admit(
     new: &Value,
 ) -> Result<Vec<String>, Status> {
     let resource = target.resource;
-    let before = current.map(|current| copies::claims(resource, &current.value)).unwrap_or_default();
-    let claims = copies::claims(resource, new);
+    let before = current.map(|current| volume_replicas::claims(resource, &current.value)).unwrap_or_default();
+    let claims = volume_replicas::claims(resource, new);
     let mut problems = Vec::new();
     let mut sharing = None;
     let (mut most_copies, mut most_at_one_site): (Option<usize>, usize) = (None, 0);
@@ -36,7 +36,7 @@ pub(super) async fn admit(
         let class = ApiRef { kind: STORAGE_CLASSES.kind(), namespace: "".into(), name: name.into() };
         let class = api.backend.get(class).await?;
         let class = class.as_ref().map(|class| &*class.value);
-        let Some(count) = copies::count(name, class) else { continue };
+        let Some(count) = volume_replicas::count(name, class) else { continue };
         if !claim.may_span_sites(class) {
             most_at_one_site = most_at_one_site.max(count);
         }
@@ -55,7 +55,7 @@ pub(super) async fn admit(
     let sites = staying.filter_map(|labels| labels[SITE_LABEL].as_str());
     let witness = ApiRef { kind: SECRETS.kind(), namespace: "kube-system".into(), name: witness::SECRET.into() };
     let are_enough = machines.len() == 2 && api.backend.get(witness).await?.is_some();
-    let few = copies::warning_of_sites(sites, most_at_one_site)
-        .or_else(|| copies::warning_of_few(machines.len(), count).filter(|_| !are_enough));
+    let few = volume_replicas::warning_of_sites(sites, most_at_one_site)
+        .or_else(|| volume_replicas::warning_of_few(machines.len(), count).filter(|_| !are_enough));
     Ok(sharing.into_iter().chain(few).collect())
 }

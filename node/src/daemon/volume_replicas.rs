@@ -12,11 +12,11 @@ use skein_core::node::{Input, Node};
 use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_gossip::{Keypair, NodeId};
 use skein_handle::core_handle::CoreHandle;
-use skein_model::copies::{Inventory, Observed, Order, Report, SNAPSHOT_KIND, Service};
 use skein_model::lease::restart::EXTENSION;
 use skein_model::reachability::DaemonLink;
 use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
+use skein_model::volume_replicas::{Inventory, Observed, Order, Report, SNAPSHOT_KIND, Service};
 use skein_netplan::chooser::is_private;
 use skein_netplan::plan::{HostPort, Protocol};
 use skein_storage::trash;
@@ -44,7 +44,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 /// The core's latest orders, by volume.
 pub(super) type Orders = BTreeMap<ObjectKey, Order>;
 
-/// Records an order. One to keep a copy is forgotten once it has been carried out, see [`Copies::run`].
+/// Records an order. One to keep a copy is forgotten once it has been carried out, see [`ReplicaReconciler::run`].
 pub(super) fn order(orders: &watch::Sender<Orders>, volume: ObjectKey, order: Order) {
     orders.send_modify(|orders| drop(orders.insert(volume, order)));
 }
@@ -93,8 +93,8 @@ pub(super) fn first_input(host: &Host, cluster: &ClusterId) -> Input {
 /// Slow work on one volume.
 type Job = Box<dyn FnOnce(&Host, &str) -> io::Result<()> + Send>;
 
-/// The task that reconciles this machine's copies.
-pub(super) struct Copies {
+/// The task that reconciles this machine's volume replicas.
+pub(super) struct ReplicaReconciler {
     host: Host,
     cluster: ClusterId,
     core: CoreHandle,
@@ -106,10 +106,10 @@ pub(super) struct Copies {
     problems: BTreeMap<ObjectKey, (String, Instant)>,
 }
 
-impl Copies {
+impl ReplicaReconciler {
     pub(super) fn new(host: Host, cluster: ClusterId, core: CoreHandle) -> Self {
         let (peers, busy, problems) = Default::default();
-        Copies { host, cluster, core, peers, jobs: JoinSet::new(), busy, problems }
+        ReplicaReconciler { host, cluster, core, peers, jobs: JoinSet::new(), busy, problems }
     }
 
     /// Runs until the core stops.

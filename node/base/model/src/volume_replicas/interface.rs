@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
-use skein_values::copies::Remedy;
+use skein_values::volume_replicas::Remedy;
 
 use super::{Lineage, Salvage};
 use crate::objects::volume_claim::trash::Entry;

@@ -1,14 +1,11 @@
 //! Connects replicated volumes to the node: gathers the facts for each local [`Replica`], has its proposals decided, and tells pods which
-//! volumes are mounted. The rules are in [`skein_model::copies`].
+//! volumes are mounted. The rules are in [`skein_model::volume_replicas`].
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::{ObjectKey, StoreChange};
 use skein_gossip::{NodeId, Now};
-use skein_model::copies::{
-    self, Inventory, Lineage, Observed, Order, REPORT_SECTION, Record, Report, Source, Usage, Volume, Volumes,
-};
 use skein_model::fitness::{Fitness, Part};
 use skein_model::objects::persistent_volume::VolumeSource;
 use skein_model::objects::pod::volume::HostPath;
@@ -17,7 +14,10 @@ use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, mount_folder};
 use skein_model::release::Feature;
 use skein_model::request::{LeaveError, RequestId, WriteOp, WriteRequest};
 use skein_model::status::NodeStatus;
-use skein_values::copies::Remedy;
+use skein_model::volume_replicas::{
+    self, Inventory, Lineage, Observed, Order, REPORT_SECTION, Record, Report, Source, Usage, Volume, Volumes,
+};
+use skein_values::volume_replicas::Remedy;
 
 use super::decision::By;
 use super::durability::placeholder_write;
@@ -37,7 +37,7 @@ pub(super) const FIRST_OWN_REQUEST: RequestId = 1 << 63;
 
 /// The node's replicated volumes.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct VolumeReplicas {
     /// All in the cluster.
     volumes: Volumes,
     /// `None`: this node keeps no copies.
@@ -64,9 +64,9 @@ struct Local {
     is_mounted: bool,
 }
 
-impl Copies {
+impl VolumeReplicas {
     pub(super) fn new(volumes: Volumes) -> Self {
-        Copies { volumes, ..Copies::default() }
+        VolumeReplicas { volumes, ..VolumeReplicas::default() }
     }
 }
 
@@ -75,7 +75,7 @@ impl Node {
     #[must_use]
     pub fn claim_remedies(&self) -> BTreeMap<(String, String), Remedy> {
         let claims =
-            self.copies.volumes.values().filter(|volume| !volume.is_snapshot() && self.store.is_live(&volume.key));
+            self.replicas.volumes.values().filter(|volume| !volume.is_snapshot() && self.store.is_live(&volume.key));
         let remedy = |claim: &Volume| {
             let remedy = claim.remedy(&self.store)?;
             Some(((claim.key.namespace()?.to_owned(), claim.key.name().to_owned()), remedy))
@@ -86,51 +86,51 @@ impl Node {
     /// A replicated volume, by its claim or snapshot.
     #[must_use]
     pub fn copied_volume(&self, key: &ObjectKey) -> Option<&Volume> {
-        self.copies.volumes.get(key)
+        self.replicas.volumes.get(key)
     }
 
     /// All replicated volumes.
     pub fn copied_volumes(&self) -> impl Iterator<Item = &Volume> {
-        self.copies.volumes.values()
+        self.replicas.volumes.values()
     }
 
     pub(super) fn copies_observed(&mut self, inventory: Inventory) {
-        (self.copies.inventory, self.copies.is_due) = (Some(inventory), true);
+        (self.replicas.inventory, self.replicas.is_due) = (Some(inventory), true);
     }
 
     /// Reads changed volumes again. Pods learn of that afterwards.
     pub(super) fn copies_store_changed(&mut self, changes: &BTreeSet<StoreChange>) {
         for change in changes {
             let StoreChange::Object(key) = change else { continue };
-            if let Some(volume) = copies::volume_of(key) {
+            if let Some(volume) = volume_replicas::volume_of(key) {
                 if volume.kind().as_str() == VOLUME_CLAIM_KIND && self.store.is_over(&volume) {
-                    let record = self.copies.volumes.get(&volume).and_then(|volume| volume.record.clone());
-                    self.copies.deletions.note(volume.clone(), record);
+                    let record = self.replicas.volumes.get(&volume).and_then(|volume| volume.record.clone());
+                    self.replicas.deletions.note(volume.clone(), record);
                 }
-                copies::refresh(&mut self.copies.volumes, &self.store, volume);
+                volume_replicas::refresh(&mut self.replicas.volumes, &self.store, volume);
             }
         }
-        self.copies.is_due = true;
+        self.replicas.is_due = true;
     }
 
     /// Steps each volume that concerns this node, if anything has changed. Returns whether it did.
     pub(super) fn step_copies(&mut self, now: Now) -> bool {
-        self.copies.deletions.date(now);
+        self.replicas.deletions.date(now);
         for (id, outcome) in self.decisions.take_own_replies() {
             if outcome.is_ok()
-                && let Some(key) = self.copies.proposals.get(&id)
-                && let Some(proposal) = self.copies.local.get(key).and_then(|local| local.replica.open_proposal())
+                && let Some(key) = self.replicas.proposals.get(&id)
+                && let Some(proposal) = self.replicas.local.get(key).and_then(|local| local.replica.open_proposal())
             {
                 self.log_replica(key, proposal);
             }
-            let local = self.copies.proposals.remove(&id).and_then(|key| self.copies.local.get_mut(&key));
+            let local = self.replicas.proposals.remove(&id).and_then(|key| self.replicas.local.get_mut(&key));
             local.into_iter().for_each(|local| local.replica.decided(now.mono, outcome.is_ok(), &mut self.rng));
-            self.copies.is_due = true;
+            self.replicas.is_due = true;
         }
-        if !std::mem::take(&mut self.copies.is_due) {
+        if !std::mem::take(&mut self.replicas.is_due) {
             return false;
         }
-        let Some(inventory) = self.copies.inventory.take() else { return false };
+        let Some(inventory) = self.replicas.inventory.take() else { return false };
         let (keys, usages) = self.concerned_volumes(&inventory);
         let mut remounted = BTreeSet::new();
         for key in keys {
@@ -141,8 +141,8 @@ impl Node {
             }
         }
         self.report_copies(now, &inventory);
-        self.copies.inventory = Some(inventory);
-        match self.copies.local.values().filter_map(|local| local.replica.wake()).min() {
+        self.replicas.inventory = Some(inventory);
+        match self.replicas.local.values().filter_map(|local| local.replica.wake()).min() {
             Some(at) => self.timers.set(Wait::Copies, at),
             None => self.timers.clear(&Wait::Copies),
         }
@@ -152,7 +152,7 @@ impl Node {
 
     /// Tells peers, and this node's other parts, how its volumes do.
     fn report_copies(&mut self, now: Now, inventory: &Inventory) {
-        let Copies { local, volumes, .. } = &self.copies;
+        let VolumeReplicas { local, volumes, .. } = &self.replicas;
         let those = |is_meant: &dyn Fn(&ObjectKey, &Local) -> bool| -> BTreeSet<ObjectKey> {
             local.iter().filter(|(key, local)| is_meant(key, local)).map(|(key, _)| key.clone()).collect()
         };
@@ -180,9 +180,9 @@ impl Node {
             observed.remedy = Some(Remedy::Explain);
         }
         let mut services = inventory.copies.values().filter_map(|observed| observed.serving.as_ref());
-        self.copies.is_disk_full = services.any(|serving| serving.is_disk_full);
-        self.copies.failing = failing;
-        self.copies.failed = failed;
+        self.replicas.is_disk_full = services.any(|serving| serving.is_disk_full);
+        self.replicas.failing = failing;
+        self.replicas.failed = failed;
         if self.catch_up.done && !self.departure.has_left() && self.features().has(Feature::ReplicatedVolumes) {
             self.publish(now, REPORT_SECTION, &Report::encode(&inventory, &unmounted));
         }
@@ -194,8 +194,9 @@ impl Node {
 
     /// The volumes to step, and what this node's pods need of them.
     fn concerned_volumes(&self, inventory: &Inventory) -> (BTreeSet<ObjectKey>, BTreeMap<ObjectKey, Usage>) {
-        let mut keys: BTreeSet<ObjectKey> = inventory.copies.keys().chain(self.copies.local.keys()).cloned().collect();
-        if keys.is_empty() && self.copies.volumes.is_empty() {
+        let mut keys: BTreeSet<ObjectKey> =
+            inventory.copies.keys().chain(self.replicas.local.keys()).cloned().collect();
+        if keys.is_empty() && self.replicas.volumes.is_empty() {
             return Default::default();
         }
         let usage = self.agent.claim_usage();
@@ -205,7 +206,7 @@ impl Node {
             None if volume.is_snapshot() => true,
             _ => usage_of(&volume.key) >= Usage::Wanted,
         };
-        keys.extend(self.copies.volumes.values().filter(concerns_me).map(|volume| volume.key.clone()));
+        keys.extend(self.replicas.volumes.values().filter(concerns_me).map(|volume| volume.key.clone()));
         let usages = keys.iter().map(|key| (key.clone(), usage_of(key))).collect();
         (keys, usages)
     }
@@ -213,7 +214,7 @@ impl Node {
     /// Returns whether the volume was mounted or unmounted.
     fn step_volume(&mut self, now: Now, key: &ObjectKey, observed: &Observed, usage: Usage) -> bool {
         let new = || Local { replica: Replica::new(observed), order: None, is_mounted: false };
-        let mut local = self.copies.local.remove(key).unwrap_or_else(new);
+        let mut local = self.replicas.local.remove(key).unwrap_or_else(new);
         if self.departure.has_left() {
             local.replica.end(usage, observed, Order::Keep);
         } else if self.store.is_over(key) {
@@ -227,7 +228,7 @@ impl Node {
                 Order::Delete(Lineage::default())
             };
             local.replica.unmount_and_end(now.mono, if is_replaced { Usage::Unused } else { usage }, observed, then);
-        } else if let Some(volume) = self.copies.volumes.get(key).filter(|_| self.has_state()) {
+        } else if let Some(volume) = self.replicas.volumes.get(key).filter(|_| self.has_state()) {
             let members = self.store.members();
             let cut_off =
                 volume.record.as_ref().map(|record| record.primary).filter(|primary| self.is_cut_from_leader(primary));
@@ -238,7 +239,7 @@ impl Node {
                 volume,
                 observed,
                 usage,
-                source: readable_source(&self.copies, &self.store, volume, self.me),
+                source: readable_source(&self.replicas, &self.store, volume, self.me),
                 alive: &self.peers.alive,
                 has_left: &|node| members.get(node).is_some_and(|member| !member.is_active()),
                 is_unfit: &|node| is_unfit_for(&self.store, node, key) || cut_off == Some(*node),
@@ -264,25 +265,25 @@ impl Node {
         }
         let is_mounted = local.replica.is_mounted(observed);
         let has_changed = std::mem::replace(&mut local.is_mounted, is_mounted) != is_mounted;
-        let is_needed = self.copies.volumes.contains_key(key) && !self.departure.has_left();
+        let is_needed = self.replicas.volumes.contains_key(key) && !self.departure.has_left();
         if is_needed || !local.replica.is_idle() || *observed != Observed::default() {
-            self.copies.local.insert(key.clone(), local);
+            self.replicas.local.insert(key.clone(), local);
         }
         has_changed
     }
 
     fn propose(&mut self, now: Now, key: &ObjectKey, request: WriteRequest) {
-        self.copies.requests += 1;
-        let id = FIRST_OWN_REQUEST + self.copies.requests;
-        self.copies.proposals.insert(id, key.clone());
+        self.replicas.requests += 1;
+        let id = FIRST_OWN_REQUEST + self.replicas.requests;
+        self.replicas.proposals.insert(id, key.clone());
         self.with_decisions(|decisions, cx| decisions.ask_decider(cx, now, id, request, By::Leader));
     }
 
     /// What pods here get of a replicated claim; `None` if it is not one.
     pub(super) fn copied_source(&self, claim: &ObjectKey) -> Option<SourceData> {
-        self.copies.volumes.get(claim)?;
+        self.replicas.volumes.get(claim)?;
         let source = SourceData { is_copied: true, ..SourceData::default() };
-        if self.copies.local.get(claim).is_some_and(|local| local.is_mounted) {
+        if self.replicas.local.get(claim).is_some_and(|local| local.is_mounted) {
             let folder = HostPath { path: mount_folder(claim, &self.config.cluster), kind: "Directory".to_owned() };
             return Some(SourceData { volume: Some(VolumeSource::Folder(folder)), ..source });
         }
@@ -294,12 +295,12 @@ impl Node {
 
     /// Whether a volume is mounted here.
     pub(super) fn has_mounted_volume(&self) -> bool {
-        self.copies.local.values().any(|local| local.is_mounted)
+        self.replicas.local.values().any(|local| local.is_mounted)
     }
 
     /// Whether a volume is served here whose worker has yet to hear of the announced restart.
     pub(super) fn has_worker_unaware_of_restart(&self) -> bool {
-        let mut copies = self.copies.inventory.iter().flat_map(|inventory| inventory.copies.values());
+        let mut copies = self.replicas.inventory.iter().flat_map(|inventory| inventory.copies.values());
         copies.any(|copy| copy.serving.as_ref().is_some_and(|it| it.is_mounted && !it.service.is_restarting))
     }
 
@@ -310,7 +311,7 @@ impl Node {
             let whole = volume.record.iter().flat_map(|record| &record.whole);
             whole.filter(|node| members.is_active(node)).eq([&self.me])
         };
-        let volume = self.copies.volumes.values().find(is_only_here).filter(|_| members.active().len() > 1)?;
+        let volume = self.replicas.volumes.values().find(is_only_here).filter(|_| members.active().len() > 1)?;
         Some(LeaveError::OnlyCopy(format!("{}/{}", volume.key.namespace().unwrap_or_default(), volume.key.name())))
     }
 }
@@ -327,7 +328,7 @@ fn is_unfit_for(store: &skein_crdt_state::Store, node: &NodeId, volume: &ObjectK
 
 /// The volume that a new one is made from, if this node can read it now.
 fn readable_source<'a>(
-    copies: &'a Copies,
+    copies: &'a VolumeReplicas,
     store: &skein_crdt_state::Store,
     volume: &Volume,
     me: NodeId,

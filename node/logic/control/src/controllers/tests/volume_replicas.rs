@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar};
-use skein_model::copies::{Inventory, NODES_ANNOTATION, REPORT_SECTION, Record, Report, Volume};
 use skein_model::fitness::{self, Failure, Fault, Fitness, Part};
 use skein_model::objects::volume_claim::VolumeClaim;
+use skein_model::volume_replicas::{Inventory, NODES_ANNOTATION, REPORT_SECTION, Record, Report, Volume};
 
 use super::world::{World, deployment};
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::NameKey;
 use skein_gossip::NodeId;
-use skein_model::copies::Volume;
+use skein_model::volume_replicas::Volume;
 
 use super::{Volumes, has_room};
 use crate::view::NodeView;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
-use skein_model::copies::{ANY_SITE, NODES_ANNOTATION, Record, SITES_PARAMETER, Volume};
+use skein_model::volume_replicas::{ANY_SITE, NODES_ANNOTATION, Record, SITES_PARAMETER, Volume};
 
 use crate::controllers::volumes::Volumes;
 use crate::view::NodeView;

@@ -20,9 +20,9 @@
 use std::collections::BTreeMap;
 
 use skein_crdt_state::{Kind, ObjectKey, Store};
-pub use skein_values::copies::*;
 pub use skein_values::kind::{SNAPSHOT_CONTENT_KIND, SNAPSHOT_KIND};
 pub use skein_values::lineage::{Flushes, Lineage, Position};
+pub use skein_values::volume_replicas::*;
 
 use crate::objects::volume_claim::VOLUME_CLAIM_KIND;
 
