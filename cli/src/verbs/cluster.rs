@@ -226,7 +226,7 @@ mod tests {
             leader: false,
             version: String::new(),
             role: "observer".into(),
-            place: skein_status::Place::default(),
+            place: skein_status::PeerLocation::default(),
         }
     }
 

@@ -68,7 +68,7 @@ pub(crate) struct Scope {
 
 /// Which container.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Place {
+pub(crate) struct ContainerTarget {
     /// A pod or a workload, as `skein ps` names it, or KIND/NAME
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
@@ -137,7 +137,7 @@ pub(crate) struct PsFlags {
 #[derive(Debug, clap::Args)]
 pub(crate) struct LogsFlags {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) target: ContainerTarget,
     /// Keep printing until the containers end
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -162,7 +162,7 @@ pub(crate) struct LogsFlags {
 #[command(after_help = "Exits with the command's exit code.")]
 pub(crate) struct ExecFlags {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) target: ContainerTarget,
     /// Pass stdin to the command
     #[arg(short = 'i', long)]
     pub(crate) stdin: bool,

@@ -22,7 +22,7 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 /// # Errors
 /// When there is no such pod, or a log cannot be read. The others are printed all the same.
 pub(crate) async fn logs(client: Client, flags: LogsFlags) -> Result<(), Failure> {
-    let (namespace, mut pods) = match pods::find(&client, &flags.place).await {
+    let (namespace, mut pods) = match pods::find(&client, &flags.target).await {
         Err(failure) if !failure.is_usage() => {
             let which = if flags.previous { Which::Previous } else { Which::Last };
             // The first failure says more than a second one of the same daemon.
@@ -54,7 +54,7 @@ pub(crate) async fn logs(client: Client, flags: LogsFlags) -> Result<(), Failure
 
 /// Prints the last lines of the first such container that there is, and returns whether there was one.
 async fn print_ended(client: &Client, flags: &LogsFlags, wanted: &[Which]) -> Result<bool, Failure> {
-    let (place, mut warnings) = (&flags.place, Vec::new());
+    let (place, mut warnings) = (&flags.target, Vec::new());
     let (namespace, mut options) = (client.namespace(place.namespace.as_deref()), line_options(flags));
     options.extend(place.container.as_deref().map(|name| format!("&container={}", encode(name))));
     for which in wanted {
@@ -87,8 +87,8 @@ async fn print_one(
     flags: &LogsFlags,
     prefix: Option<String>,
 ) -> Result<(), Failure> {
-    let LogsFlags { follow, previous, place, .. } = flags;
-    let mut path = pods::path(client, pod, "log", place).await?;
+    let LogsFlags { follow, previous, target, .. } = flags;
+    let mut path = pods::path(client, pod, "log", target).await?;
     path.push_str(&format!("&follow={follow}&previous={previous}{}", line_options(flags)));
     let (mut body, mut rest) = (client.stream(&path).await?, Vec::new());
     while let Some(frame) = body.frame().await {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_status::{BadLink, Carrier, Place, Status};
+use skein_status::{BadLink, Carrier, PeerLocation, Status};
 use skein_wire::{LeaderInfo, PeerInfo};
 
 use super::status;
@@ -69,7 +69,7 @@ fn links_table(links: &[BadLink]) -> Table {
 
 fn peers_table(peers: Vec<PeerInfo>) -> Table {
     let mut table = Table::new(&["NAME", "STATE", "ROLE", "LEADER", "ADDRESS", "VERSION", "ID"]);
-    let has_places = Place::differ(peers.iter().map(|peer| &peer.place));
+    let has_places = PeerLocation::differ(peers.iter().map(|peer| &peer.place));
     if has_places {
         table.columns.extend(["SITE", "PATH", "TUNNEL", "ROUND TRIP"].map(str::to_owned));
     }
@@ -78,7 +78,7 @@ fn peers_table(peers: Vec<PeerInfo>) -> Table {
         .into_iter()
         .map(|peer| {
             let leader = if peer.leader { "leader" } else { "-" }.to_owned();
-            let Place { site, roams, path, tunnel, round_trip_ms } = peer.place;
+            let PeerLocation { site, roams, path, tunnel, round_trip_ms } = peer.place;
             let role = if roams { format!("{}, roams", peer.role) } else { peer.role };
             let mut row = vec![peer.name, peer.state, role, leader, known(peer.address), known(peer.version), peer.id];
             if has_places {
@@ -107,15 +107,15 @@ mod tests {
             leader: false,
             version: String::new(),
             role: "observer".into(),
-            place: Place::default(),
+            place: PeerLocation::default(),
         }
     }
 
     #[test]
     fn a_relayed_peer_has_its_site_and_paths_shown() {
         let (path, tunnel) = (Some("relay vps".to_owned()), Some("direct".to_owned()));
-        let place = Place { site: "home".into(), roams: false, path, tunnel, round_trip_ms: Some(41) };
-        let peer = PeerInfo { place, ..peer("alive") };
+        let location = PeerLocation { site: "home".into(), roams: false, path, tunnel, round_trip_ms: Some(41) };
+        let peer = PeerInfo { place: location, ..peer("alive") };
         assert_eq!(json!(peer)["roundTripMs"], 41);
         assert_eq!(peers_table(vec![peer]).rows[0][7..], ["home", "relay vps", "direct", "41 ms"]);
     }

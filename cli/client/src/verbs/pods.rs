@@ -5,7 +5,7 @@ use skein_status::{Pod, Workload};
 use skein_values::json::elements;
 
 use super::status;
-use crate::args::look::Place;
+use crate::args::look::ContainerTarget;
 use crate::client::{Client, encode};
 use crate::failure::Failure;
 use crate::kinds::Resource;
@@ -14,11 +14,11 @@ use crate::kinds::Resource;
 ///
 /// # Errors
 /// When the name is no pod or workload, or several, or the workload has no pods.
-pub(super) async fn find(client: &Client, place: &Place) -> Result<(String, Vec<Pod>), Failure> {
-    let namespace = client.namespace(place.namespace.as_deref());
-    let (kind, name) = match place.name.split_once('/') {
+pub(super) async fn find(client: &Client, target: &ContainerTarget) -> Result<(String, Vec<Pod>), Failure> {
+    let namespace = client.namespace(target.namespace.as_deref());
+    let (kind, name) = match target.name.split_once('/') {
         Some((kind, name)) => (Some(Resource::find(client, kind).await?.kind), name),
-        None => (None, place.name.as_str()),
+        None => (None, target.name.as_str()),
     };
     let pods = choose(status::read(client).await?.workloads, &namespace, kind.as_deref(), name)?;
     Ok((namespace, pods))
@@ -63,14 +63,14 @@ pub(super) async fn path(
     client: &Client,
     (namespace, pod): (&str, &str),
     part: &str,
-    place: &Place,
+    target: &ContainerTarget,
 ) -> Result<String, Failure> {
     let path = format!("/api/v1/namespaces/{}/pods/{}", encode(namespace), encode(pod));
     let pod = client.get(&path).await?;
     let default = pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
     let failing = failing_init_container(&pod).filter(|_| part == "log");
     let container =
-        place.container.as_deref().or(failing).or(default).or(pod["spec"]["containers"][0]["name"].as_str());
+        target.container.as_deref().or(failing).or(default).or(pod["spec"]["containers"][0]["name"].as_str());
     Ok(format!("{path}/{part}?container={}", encode(container.unwrap_or_default())))
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use skein_status::{Level, Place, Pod, State, Status, Trouble, Workload};
+use skein_status::{Level, PeerLocation, Pod, State, Status, Trouble, Workload};
 use tokio::time::Instant;
 
 use crate::args::look::{PsFlags, StatusFlags};
@@ -105,7 +105,7 @@ fn lines(status: &Status) -> Vec<String> {
 
 /// Each machine's name, and a line about where it is. None in a cluster of one site.
 pub(super) fn places(status: &Status) -> impl Iterator<Item = (&str, String)> {
-    let differ = Place::differ(status.machines.iter().map(|machine| &machine.place));
+    let differ = PeerLocation::differ(status.machines.iter().map(|machine| &machine.place));
     let shown = status.machines.iter().filter(move |_| differ);
     shown.map(|machine| (machine.name.as_str(), format!("{}: {}", machine.name, machine.place.describe())))
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::attributes::{Attribute, Shape};
 use crate::files::join;
-use crate::problem::{Place, Problem, Report, below};
+use crate::problem::{Position, Problem, Report, below};
 use crate::short::{self, Long};
 use crate::yaml::{Data, Node, Tag};
 
@@ -28,32 +28,33 @@ pub(crate) struct Canonical<'a> {
 impl Canonical<'_> {
     /// The long form of a value. One that is wrong is reported and left out.
     pub(crate) fn node(&mut self, node: Node, shape: &Shape, path: &str) -> Option<Node> {
-        let Node { data, place, tag, has_variable, is_short, hidden } = node;
-        let data = if tag == Tag::Reset { Ok(Data::Scalar(Value::Null)) } else { self.data(data, shape, &place, path) };
-        let data = data.map_err(|what| self.report.error(Problem::new(&place, path, what))).ok()?;
-        Some(Node { data, place, tag, has_variable, is_short, hidden })
+        let Node { data, position, tag, has_variable, is_short, hidden } = node;
+        let data =
+            if tag == Tag::Reset { Ok(Data::Scalar(Value::Null)) } else { self.data(data, shape, &position, path) };
+        let data = data.map_err(|what| self.report.error(Problem::new(&position, path, what))).ok()?;
+        Some(Node { data, position, tag, has_variable, is_short, hidden })
     }
 
-    fn data(&mut self, data: Data, shape: &Shape, place: &Place, path: &str) -> Result<Data, String> {
-        let tree = |value| Node::from_json(value, place).data;
+    fn data(&mut self, data: Data, shape: &Shape, position: &Position, path: &str) -> Result<Data, String> {
+        let tree = |value| Node::from_json(value, position).data;
         match (shape, data) {
             (Shape::Any, data) | (_, data @ Data::Scalar(Value::Null)) => Ok(data),
             (Shape::Short(expand, long), Data::Scalar(value)) => {
-                self.data(tree(expand(&text_of(&value))?), long, place, path)
+                self.data(tree(expand(&text_of(&value))?), long, position, path)
             }
-            (Shape::Either(scalar, _), data @ Data::Scalar(_)) => self.data(data, scalar, place, path),
+            (Shape::Either(scalar, _), data @ Data::Scalar(_)) => self.data(data, scalar, position, path),
             (Shape::Named(entry, inner), Data::List(names)) => {
-                let named = |name: &Node| Some((name.text()?.to_owned(), Node::from_json(entry(), &name.place)));
+                let named = |name: &Node| Some((name.text()?.to_owned(), Node::from_json(entry(), &name.position)));
                 let map = names.iter().map(named).collect::<Option<_>>().ok_or("must be a list of names")?;
-                self.data(Data::Map(map), inner, place, path)
+                self.data(Data::Map(map), inner, position, path)
             }
-            (_, data) if shape.inner().is_some() => self.data(data, shape.inner().unwrap_or(shape), place, path),
+            (_, data) if shape.inner().is_some() => self.data(data, shape.inner().unwrap_or(shape), position, path),
             (Shape::Command, Data::Scalar(value)) => {
                 let text = text_of(&value);
                 let (words, dropped) = short::words(&text)?;
                 if !dropped.is_empty() {
                     let what = "no shell runs this, so it ends before its first ; & | < or >, as in Docker; use sh -c";
-                    self.report.warn(Problem::new(place, path, what));
+                    self.report.warn(Problem::new(position, path, what));
                 }
                 Ok(tree(words.into()))
             }
@@ -68,10 +69,12 @@ impl Canonical<'_> {
             (Shape::Pairs(value), Data::List(items)) => {
                 let map =
                     items.into_iter().filter(|item| item.tag != Tag::Reset).map(pair).collect::<Result<_, _>>()?;
-                self.data(Data::Map(map), &Shape::Map(value), place, path)
+                self.data(Data::Map(map), &Shape::Map(value), position, path)
             }
-            (Shape::Pairs(value), data @ Data::Map(_)) => self.data(data, &Shape::Map(value), place, path),
-            (Shape::Hosts, data @ (Data::List(_) | Data::Map(_))) => hosts(&Node::new(data, place).to_json()).map(tree),
+            (Shape::Pairs(value), data @ Data::Map(_)) => self.data(data, &Shape::Map(value), position, path),
+            (Shape::Hosts, data @ (Data::List(_) | Data::Map(_))) => {
+                hosts(&Node::new(data, position).to_json()).map(tree)
+            }
             (_, Data::Scalar(value)) => self.scalar(&value, shape).map(Data::Scalar),
             _ => Err(format!("must be {}", shape.describe())),
         }
@@ -82,7 +85,7 @@ impl Canonical<'_> {
         for (index, item) in items.into_iter().enumerate().filter(|(_, item)| item.tag != Tag::Reset) {
             let path = below(path, index);
             // One short entry may stand for several, as a range of ports does.
-            let written = |long| Node { is_short: true, ..Node::from_json(long, &item.place) };
+            let written = |long| Node { is_short: true, ..Node::from_json(long, &item.position) };
             let several = match (shape, &item.data) {
                 (_, Data::Scalar(Value::Null)) => Err("is empty; fill it in or remove it".to_owned()),
                 // That was reported, and reading on would take long.
@@ -103,7 +106,7 @@ impl Canonical<'_> {
             };
             match several {
                 Ok(several) => list.extend(several.into_iter().filter_map(|one| self.node(one, shape, &path))),
-                Err(what) => self.report.error(Problem::new(&item.place, &path, what)),
+                Err(what) => self.report.error(Problem::new(&item.position, &path, what)),
             }
         }
         Data::List(list)
@@ -116,7 +119,7 @@ impl Canonical<'_> {
             match known.iter().find(|attribute| attribute.name == key) {
                 Some(attribute) => object.extend(self.node(node, &attribute.shape, &path).map(|node| (key, node))),
                 None if key.starts_with("x-") => drop(object.insert(key, node)),
-                None => self.report.error(Problem::new(&node.place, &path, unknown(&key, known))),
+                None => self.report.error(Problem::new(&node.position, &path, unknown(&key, known))),
             }
         }
         let is_bind = object.get("type").and_then(Node::text) == Some("bind");
@@ -190,7 +193,7 @@ pub(crate) fn text_of(value: &Value) -> String {
 
 /// `NAME=value` or `NAME`.
 fn pair(item: Node) -> Result<(String, Node), String> {
-    let line = item.place.line;
+    let line = item.position.line;
     let text = item.text().ok_or_else(|| format!("the entry in line {line} must be NAME=value; put it in quotes"))?;
     let (name, value) = text.split_once('=').map_or((text, Value::Null), |(name, value)| (name, value.into()));
     let has_variable = item.has_variable || value.is_null();

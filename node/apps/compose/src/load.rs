@@ -9,7 +9,7 @@ use crate::attributes::{FILE, SERVICE};
 use crate::canonical::Canonical;
 use crate::files::{Files, folder_of, join, read_text};
 use crate::merge::{Settled, merge, settle};
-use crate::problem::{Place, Problem, Report, below};
+use crate::problem::{Position, Problem, Report, below};
 use crate::project::Project;
 use crate::variables::{Expander, Variables};
 use crate::yaml::{self, Data, MAX_EXPANDED_BYTES, Node};
@@ -116,8 +116,8 @@ impl<'a> Loader<'a> {
         Loader { options, files, report, expander, read_files: 0, bytes: 0, ranged: 0, including, extended }
     }
 
-    fn fail<T>(&mut self, place: &Place, path: &str, what: impl std::fmt::Display) -> Option<T> {
-        self.report.error(Problem::new(place, path, what));
+    fn fail<T>(&mut self, position: &Position, path: &str, what: impl std::fmt::Display) -> Option<T> {
+        self.report.error(Problem::new(position, path, what));
         None
     }
 
@@ -153,7 +153,7 @@ impl<'a> Loader<'a> {
         if folder != first_folder {
             variables = self.variables(&variables, &env_files, &folder);
         }
-        let documents = self.documents(&paths, &Place::default());
+        let documents = self.documents(&paths, &Position::default());
         let name = self.project_name(&documents, &folder, &variables)?;
         variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
         Some(Start { name, folder, variables, documents })
@@ -169,7 +169,7 @@ impl<'a> Loader<'a> {
             }
             None => {
                 let what = format!("there is no compose.yaml in {} or above it; name a file with -f", start.display());
-                self.fail(&Place::default(), "", what)
+                self.fail(&Position::default(), "", what)
             }
         }
     }
@@ -203,15 +203,17 @@ impl<'a> Loader<'a> {
         let of_folder = folder.file_name().map(|name| name.to_string_lossy());
         let mut names = written.as_ref().and_then(Node::text).into_iter().chain(of_folder.as_deref()).map(normalized);
         let name = names.find(|name| !name.is_empty());
-        name.or_else(|| self.fail(&Place::default(), "", "the folder's name cannot be a project's; give one with -p"))
+        name.or_else(|| {
+            self.fail(&Position::default(), "", "the folder's name cannot be a project's; give one with -p")
+        })
     }
 
     fn checked_name(&mut self, name: &str) -> Option<String> {
         let what = format!("\"{name}\" cannot be a project's name; use small letters, digits, - and _");
-        if normalized(name) == name { Some(name.to_owned()) } else { self.fail(&Place::default(), "", what) }
+        if normalized(name) == name { Some(name.to_owned()) } else { self.fail(&Position::default(), "", what) }
     }
 
-    fn documents(&mut self, paths: &[PathBuf], named_at: &Place) -> Vec<(PathBuf, Node)> {
+    fn documents(&mut self, paths: &[PathBuf], named_at: &Position) -> Vec<(PathBuf, Node)> {
         let mut documents = Vec::new();
         for path in paths {
             self.read_files += 1;
@@ -222,7 +224,11 @@ impl<'a> Loader<'a> {
             let text = text.map_err(|what| Problem::new(named_at, "", what));
             match text.and_then(|text| yaml::parse(&self.shown(path), &text)) {
                 Ok(all) if all.iter().all(Node::is_null) => {
-                    self.report.error(Problem::new(&Place::of_file(&self.shown(path)), "", "is empty; add services"));
+                    self.report.error(Problem::new(
+                        &Position::of_file(&self.shown(path)),
+                        "",
+                        "is empty; add services",
+                    ));
                 }
                 Ok(all) => documents.extend(all.into_iter().map(|document| (path.clone(), document))),
                 Err(problem) => self.report.error(problem),
@@ -238,7 +244,7 @@ impl<'a> Loader<'a> {
             self.bytes += node.measure().0;
             if self.bytes > MAX_EXPANDED_BYTES {
                 let what = format!("the project expands to more than {} MiB; split it", MAX_EXPANDED_BYTES >> 20);
-                self.report.error(Problem::new(&node.place, "", what));
+                self.report.error(Problem::new(&node.position, "", what));
             }
         }
         self.bytes <= MAX_EXPANDED_BYTES
@@ -249,7 +255,7 @@ impl<'a> Loader<'a> {
             _ if node.tag == yaml::Tag::Reset => {}
             Data::Scalar(Value::String(text)) if text.contains('$') => {
                 let lookup = |name: &str| variables.get(name).cloned();
-                match self.expander.expand(text, &lookup, (&node.place, path), &mut self.report) {
+                match self.expander.expand(text, &lookup, (&node.position, path), &mut self.report) {
                     Some(expanded) => *text = expanded,
                     // Left out, so that it is not reported again as of the wrong form.
                     None => node.tag = yaml::Tag::Reset,
@@ -275,7 +281,7 @@ impl<'a> Loader<'a> {
 
     /// Merges the documents of a project, or of one entry of `include`.
     fn model(&mut self, documents: Vec<(PathBuf, Node)>, folder: &Path, variables: &Variables) -> Node {
-        let mut model = Node::from_json(json!({}), &Place::default());
+        let mut model = Node::from_json(json!({}), &Position::default());
         for (file, document) in documents {
             let Some(mut document) = self.long_form(document, folder, variables) else { continue };
             self.including.push(file.clone());
@@ -307,16 +313,20 @@ impl<'a> Loader<'a> {
             entry.get(key).into_iter().flat_map(Node::items).filter_map(Node::text).map(PathBuf::from).collect()
         };
         let files = paths("path");
-        let Some(first) = files.first() else { return self.fail(&entry.place, "include", "needs a path") };
+        let Some(first) = files.first() else { return self.fail(&entry.position, "include", "needs a path") };
         if files.iter().any(|file| self.including.contains(file)) {
-            return self.fail(&entry.place, "include", format!("{} includes itself; remove this", self.shown(first)));
+            return self.fail(
+                &entry.position,
+                "include",
+                format!("{} includes itself; remove this", self.shown(first)),
+            );
         }
         if self.including.len() > MAX_CHAIN {
-            return self.fail(&entry.place, "include", format!("nested more than {MAX_CHAIN} deep; flatten it"));
+            return self.fail(&entry.position, "include", format!("nested more than {MAX_CHAIN} deep; flatten it"));
         }
         let folder = entry.get("project_directory").and_then(Node::text).map_or(folder_of(first), Path::new);
         let variables = self.variables(outer, &paths("env_file"), folder);
-        let documents = self.documents(&files, &entry.place);
+        let documents = self.documents(&files, &entry.position);
         let mut model = self.model(documents, folder, &variables);
         model.map_mut()?.retain(|key, _| key != "name" && !key.starts_with("x-"));
         Some(model)
@@ -332,7 +342,7 @@ impl<'a> Loader<'a> {
     ) -> Option<Node> {
         let mut service = services.all.get(name)?.clone();
         let Some(extends) = service.take("extends").filter(|extends| !extends.is_null()) else { return Some(service) };
-        let (place, path) = (&extends.place, format!("services.{name}.extends"));
+        let (place, path) = (&extends.position, format!("services.{name}.extends"));
         let link = (services.file.clone(), name.to_owned());
         if chain.contains(&link) || chain.len() >= MAX_CHAIN {
             return self.fail(place, &path, format!("leads in a circle, or through more than {MAX_CHAIN} services"));
@@ -353,14 +363,19 @@ impl<'a> Loader<'a> {
         }
         let mut base = self.extend(other, wanted, variables, chain).filter(|base| self.fits(base))?;
         settle(&mut base, &SERVICE, if extends.get("file").is_some() { Settled::ForeignBase } else { Settled::Base });
-        base.place = service.place.clone();
+        base.position = service.position.clone();
         merge(&mut base, service, &SERVICE);
         Some(base)
     }
 
-    fn services_of(&mut self, file: &Path, place: &Place, variables: &Variables) -> Option<std::rc::Rc<Services>> {
+    fn services_of(
+        &mut self,
+        file: &Path,
+        position: &Position,
+        variables: &Variables,
+    ) -> Option<std::rc::Rc<Services>> {
         if !self.extended.contains_key(file) {
-            let (_, document) = self.documents(&[file.to_owned()], place).pop()?;
+            let (_, document) = self.documents(&[file.to_owned()], position).pop()?;
             let folder = folder_of(file).to_owned();
             let mut document = self.long_form(document, &folder, variables)?;
             let all = document.entries_mut("services").map(|(name, service)| (name.clone(), service.clone())).collect();
@@ -380,7 +395,7 @@ fn complete(service: &mut Node, folder: &Path, variables: &Variables, is_include
     service.entries_mut("environment").for_each(inherit);
     if let Some(build) = service.map_mut().and_then(|service| service.get_mut("build")) {
         build.entries_mut("args").filter(|_| !is_included).for_each(inherit);
-        let context = Node::from_json(folder.to_string_lossy().into(), &build.place);
+        let context = Node::from_json(folder.to_string_lossy().into(), &build.position);
         if let Some(build) = build.map_mut() {
             build.entry("context".to_owned()).or_insert(context);
         }

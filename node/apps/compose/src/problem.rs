@@ -8,7 +8,7 @@ const MAX_PROBLEMS: usize = 200;
 
 /// A position in a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     /// Empty for what no file has said.
     pub(crate) file: Arc<str>,
     /// From 1; 0 for a file as a whole.
@@ -16,37 +16,37 @@ pub(crate) struct Place {
     pub(crate) column: u64,
 }
 
-impl Place {
+impl Position {
     pub(crate) fn of_file(file: &str) -> Self {
-        Place { file: file.into(), line: 0, column: 0 }
+        Position { file: file.into(), line: 0, column: 0 }
     }
 }
 
 /// An error or a warning, such as `compose.yaml:14:5: services.web.runtime: refused: ...`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub struct Problem {
-    place: Place,
+    position: Position,
     path: String,
     what: String,
 }
 
 impl Problem {
-    pub(crate) fn new(place: &Place, path: &str, what: impl Display) -> Self {
-        Problem { place: place.clone(), path: path.to_owned(), what: what.to_string() }
+    pub(crate) fn new(position: &Position, path: &str, what: impl Display) -> Self {
+        Problem { position: position.clone(), path: path.to_owned(), what: what.to_string() }
     }
 
     /// A problem that is in no file.
     pub(crate) fn plain(what: impl Display) -> Self {
-        Problem::new(&Place::default(), "", what)
+        Problem::new(&Position::default(), "", what)
     }
 }
 
 impl Display for Problem {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            Place { file, .. } if file.is_empty() => {}
-            Place { file, line: 0, .. } => write!(out, "{file}: ")?,
-            Place { file, line, column } => write!(out, "{file}:{line}:{column}: ")?,
+        match &self.position {
+            Position { file, .. } if file.is_empty() => {}
+            Position { file, line: 0, .. } => write!(out, "{file}: ")?,
+            Position { file, line, column } => write!(out, "{file}:{line}:{column}: ")?,
         }
         if !self.path.is_empty() {
             write!(out, "{}: ", self.path)?;
@@ -81,7 +81,7 @@ impl Report {
 
 /// A line that an anchor or `extends` repeats is told once.
 fn keep(all: &mut Vec<Problem>, new: Problem) {
-    let is_same = |old: &Problem| old.place == new.place && old.what == new.what;
+    let is_same = |old: &Problem| old.position == new.position && old.what == new.what;
     if all.len() < MAX_PROBLEMS && !all.iter().any(is_same) {
         all.push(new);
     }

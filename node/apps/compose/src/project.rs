@@ -12,7 +12,7 @@ use crate::attributes::{Attribute, FILE, Shape};
 use crate::files::read_text;
 use crate::json::Json as _;
 use crate::load::Loader;
-use crate::problem::{Place, Problem, below};
+use crate::problem::{Position, Problem, below};
 use crate::variables::Variables;
 use crate::yaml::{Data, Node};
 
@@ -35,7 +35,7 @@ pub struct Project {
     pub profiles: BTreeSet<String>,
     /// The long form, with the active services.
     pub(crate) model: Value,
-    places: BTreeMap<String, Place>,
+    places: BTreeMap<String, Position>,
     /// The paths of the values that came from variables or from `env_file`.
     pub(crate) confidential: BTreeSet<String>,
 }
@@ -67,7 +67,7 @@ impl Project {
     }
 
     fn note_places(&mut self, node: Node, path: &str) {
-        self.places.insert(path.to_owned(), node.place);
+        self.places.insert(path.to_owned(), node.position);
         self.confidential.extend(node.has_variable.then(|| path.to_owned()));
         match node.data {
             Data::List(items) => (0..).zip(items).for_each(|(index, item)| self.note_places(item, &below(path, index))),
@@ -79,7 +79,7 @@ impl Project {
     /// A problem at an attribute, or at the nearest one around it that a file has.
     pub(crate) fn problem(&self, path: &str, what: impl Display) -> Problem {
         let mut outward = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
-        Problem::new(outward.find_map(|path| self.places.get(path)).unwrap_or(&Place::default()), path, what)
+        Problem::new(outward.find_map(|path| self.places.get(path)).unwrap_or(&Position::default()), path, what)
     }
 
     /// The names of the active services.

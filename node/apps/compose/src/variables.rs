@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::problem::{Place, Problem, Report};
+use crate::problem::{Position, Problem, Report};
 
 /// The deepest `${A:-${B:-...}}`.
 const MAX_NESTING: usize = 32;
@@ -28,7 +28,7 @@ impl Expander {
         &mut self,
         text: &str,
         lookup: Lookup,
-        (place, path): (&Place, &str),
+        (place, path): (&Position, &str),
         report: &mut Report,
     ) -> Option<String> {
         self.has_substituted = false;
@@ -95,7 +95,7 @@ impl Expander {
 
     /// Reads a `.env` file into `out`. Its values may use `outer`, and after that what `out` has.
     pub(crate) fn read(&mut self, (file, text): (&str, &str), outer: Lookup, out: &mut Variables, report: &mut Report) {
-        let (mut rest, mut counted, mut place) = (text, 0, Place { line: 1, column: 1, ..Place::of_file(file) });
+        let (mut rest, mut counted, mut place) = (text, 0, Position { line: 1, column: 1, ..Position::of_file(file) });
         loop {
             rest = rest.trim_start();
             let offset = text.len() - rest.len();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use libyaml_safer::{EventData, Mark, Parser, ScalarStyle};
 use serde_json::Value;
 
-use crate::problem::{Place, Problem};
+use crate::problem::{Position, Problem};
 
 /// The deepest nesting, also through aliases.
 const MAX_DEPTH: usize = 64;
@@ -32,7 +32,7 @@ pub(crate) enum Data {
 pub(crate) struct Node {
     pub(crate) data: Data,
     /// In a mapping, where its key is.
-    pub(crate) place: Place,
+    pub(crate) position: Position,
     pub(crate) tag: Tag,
     /// Whether a variable has gone into it. It may then be a password.
     pub(crate) has_variable: bool,
@@ -43,18 +43,25 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(data: Data, place: &Place) -> Self {
-        Node { data, place: place.clone(), tag: Tag::Merge, has_variable: false, is_short: false, hidden: Vec::new() }
+    pub(crate) fn new(data: Data, position: &Position) -> Self {
+        Node {
+            data,
+            position: position.clone(),
+            tag: Tag::Merge,
+            has_variable: false,
+            is_short: false,
+            hidden: Vec::new(),
+        }
     }
 
     /// A tree, all of which is at one place.
-    pub(crate) fn from_json(value: Value, place: &Place) -> Self {
+    pub(crate) fn from_json(value: Value, position: &Position) -> Self {
         let data = match value {
-            Value::Array(items) => Data::List(items.into_iter().map(|item| Node::from_json(item, place)).collect()),
-            Value::Object(map) => Data::Map(map.into_iter().map(|(k, v)| (k, Node::from_json(v, place))).collect()),
+            Value::Array(items) => Data::List(items.into_iter().map(|item| Node::from_json(item, position)).collect()),
+            Value::Object(map) => Data::Map(map.into_iter().map(|(k, v)| (k, Node::from_json(v, position))).collect()),
             scalar => Data::Scalar(scalar),
         };
-        Node::new(data, place)
+        Node::new(data, position)
     }
 
     pub(crate) fn to_json(&self) -> Value {
@@ -114,7 +121,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Problem> {
     let text = if text.ends_with('\n') { text.to_owned() } else { format!("{text}\n") };
     let mut parser = Parser::new();
     parser.set_input(text.as_bytes());
-    let mut reader = Reader { parser, file: Place::of_file(file), anchors: BTreeMap::new(), bytes: 0 };
+    let mut reader = Reader { parser, file: Position::of_file(file), anchors: BTreeMap::new(), bytes: 0 };
     let mut documents = Vec::new();
     loop {
         match reader.event()? {
@@ -127,28 +134,28 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Problem> {
 
 struct Reader<'a> {
     parser: Parser<&'a [u8]>,
-    file: Place,
+    file: Position,
     anchors: BTreeMap<String, Node>,
     bytes: usize,
 }
 
 impl Reader<'_> {
-    fn place(&self, mark: Mark) -> Place {
-        Place { line: mark.line + 1, column: mark.column + 1, ..self.file.clone() }
+    fn place(&self, mark: Mark) -> Position {
+        Position { line: mark.line + 1, column: mark.column + 1, ..self.file.clone() }
     }
 
-    fn event(&mut self) -> Result<(EventData, Place), Problem> {
+    fn event(&mut self) -> Result<(EventData, Position), Problem> {
         match self.parser.parse() {
             Ok(event) => Ok((event.data, self.place(event.start_mark))),
             Err(error) => {
-                let place = error.problem_mark().map_or_else(|| self.file.clone(), |mark| self.place(mark));
+                let position = error.problem_mark().map_or_else(|| self.file.clone(), |mark| self.place(mark));
                 let advice = "check the quotes and the indentation, which must be spaces";
-                Err(Problem::new(&place, "", format!("this is not YAML: {}; {advice}", error.problem())))
+                Err(Problem::new(&position, "", format!("this is not YAML: {}; {advice}", error.problem())))
             }
         }
     }
 
-    fn spend(&mut self, (bytes, depth): (usize, usize), place: &Place) -> Result<(), Problem> {
+    fn spend(&mut self, (bytes, depth): (usize, usize), position: &Position) -> Result<(), Problem> {
         self.bytes += bytes;
         let what = if depth > MAX_DEPTH {
             format!("nested more than {MAX_DEPTH} deep; flatten it")
@@ -157,19 +164,20 @@ impl Reader<'_> {
         } else {
             return Ok(());
         };
-        Err(Problem::new(place, "", what))
+        Err(Problem::new(position, "", what))
     }
 
     /// The next value; `None` at the end of a list or mapping.
     fn node(&mut self, depth: usize) -> Result<Option<Node>, Problem> {
-        let (event, place) = self.event()?;
-        self.spend((NODE_BYTES, depth), &place)?;
+        let (event, position) = self.event()?;
+        self.spend((NODE_BYTES, depth), &position)?;
         let (anchor, tag, data) = match event {
             EventData::Alias { anchor } => {
-                let unknown = || Problem::new(&place, "", format!("no anchor &{anchor} comes before this; define it"));
+                let unknown =
+                    || Problem::new(&position, "", format!("no anchor &{anchor} comes before this; define it"));
                 let node = self.anchors.get(&anchor).ok_or_else(unknown)?.clone();
                 let (bytes, height) = node.measure();
-                self.spend((bytes, depth + height), &place)?;
+                self.spend((bytes, depth + height), &position)?;
                 return Ok(Some(node));
             }
             EventData::Scalar { anchor, tag, value, style, .. } => {
@@ -189,9 +197,9 @@ impl Reader<'_> {
             Some("!override") => Tag::Override,
             _ => Tag::Merge,
         };
-        let node = Node { tag, ..Node::new(data, &place) };
+        let node = Node { tag, ..Node::new(data, &position) };
         if let Some(anchor) = anchor {
-            self.spend(node.measure(), &place)?;
+            self.spend(node.measure(), &position)?;
             self.anchors.insert(anchor, node.clone());
         }
         Ok(Some(node))
@@ -200,7 +208,7 @@ impl Reader<'_> {
     fn mapping(&mut self, depth: usize) -> Result<BTreeMap<String, Node>, Problem> {
         let (mut own, mut inherited) = (BTreeMap::<String, Node>::new(), Vec::new());
         while let Some(key) = self.node(depth)? {
-            let wrong = |what: &str| Problem::new(&key.place, "", what);
+            let wrong = |what: &str| Problem::new(&key.position, "", what);
             let name = key.text().ok_or_else(|| wrong("a key must be text; put it in quotes"))?;
             let Some(value) = self.node(depth)? else { break };
             if name == "<<" {
@@ -208,8 +216,8 @@ impl Reader<'_> {
                     let Data::Map(map) = one.data else { return Err(wrong("<< takes a mapping or a list of them")) };
                     inherited.extend(map);
                 }
-            } else if let Some(first) = own.insert(name.to_owned(), Node { place: key.place.clone(), ..value }) {
-                return Err(wrong(&format!("{name} is already set in line {}; remove one", first.place.line)));
+            } else if let Some(first) = own.insert(name.to_owned(), Node { position: key.position.clone(), ..value }) {
+                return Err(wrong(&format!("{name} is already set in line {}; remove one", first.position.line)));
             }
         }
         for (name, value) in inherited {

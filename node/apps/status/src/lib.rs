@@ -39,7 +39,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skein_values::volume_replicas::Remedy;
-pub use skein_wire::{BadLink, Carrier, Place};
+pub use skein_wire::{BadLink, Carrier, PeerLocation};
 
 pub use self::accounts::StrictAccount;
 pub use self::admission::Unadmitted;
@@ -218,7 +218,7 @@ pub struct Machine {
     pub disk: Option<Fill>,
     /// Where it is.
     #[serde(flatten)]
-    pub place: Place,
+    pub place: PeerLocation,
 }
 
 /// A replicated volume that is mounted. Other volumes share a machine's disk.

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::words::list;
-use super::{Level, Machine, Place, StatusInputs, Trouble};
+use super::{Level, Machine, PeerLocation, StatusInputs, Trouble};
 
 /// The status inputs that concern sites.
 #[derive(Debug, Clone, Default)]
 pub struct SiteInputs {
     /// By machine.
-    pub places: BTreeMap<String, Place>,
+    pub places: BTreeMap<String, PeerLocation>,
     /// A machine without which two others would have no link.
     pub sole_relay: Option<String>,
     /// The machines whose release keeps sites from working.

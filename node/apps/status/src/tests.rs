@@ -145,7 +145,7 @@ fn a_laptop_that_sleeps_is_no_trouble_and_a_sole_relay_is() {
     let mut inputs = facts(&json!({"phase": "Running", "reason": "NodeLost"}));
     inputs.nodes[1] = node("b", "Unknown");
     Arc::make_mut(&mut inputs.objects[3].1)["spec"]["nodeName"] = "b".into();
-    inputs.sites.places.insert("b".into(), Place { roams: true, ..Place::default() });
+    inputs.sites.places.insert("b".into(), PeerLocation { roams: true, ..PeerLocation::default() });
     let status = Status::of(inputs);
     assert_eq!((&*status.headline, &*status.summary), ("All is well.", "1 machine runs 1 pod. b is asleep. a leads."));
     let sites = SiteInputs { sole_relay: Some("vps".into()), ..SiteInputs::default() };

@@ -3,13 +3,13 @@
 
 pub mod ended;
 pub mod images;
-mod place;
+mod peer_location;
 mod restart;
 pub mod sync;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::place::{BadLink, Carrier, Place};
+pub use self::peer_location::{BadLink, Carrier, PeerLocation};
 pub use self::restart::Announced;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
@@ -48,7 +48,7 @@ pub struct PeerInfo {
     pub role: String,
     /// Its site, and the way there.
     #[serde(flatten)]
-    pub place: Place,
+    pub place: PeerLocation,
 }
 
 /// The leader as `skein leader` shows it.

@@ -5,17 +5,17 @@ use skein_gossip::NodeId;
 use skein_model::paths::{Route, TunnelPath};
 use skein_model::reachability::{DaemonLink, Pair};
 use skein_netplan::arp::mac_text;
-use skein_status::{BadLink, Carrier, Duplicate, Place, SiteInputs};
+use skein_status::{BadLink, Carrier, Duplicate, PeerLocation, SiteInputs};
 
 fn name_of(node: &Node, id: &NodeId) -> String {
     node.projection().node_name(id).to_string()
 }
 
-pub(crate) fn of(node: &Node, id: &NodeId) -> Place {
+pub(crate) fn of(node: &Node, id: &NodeId) -> PeerLocation {
     let link = node.link(id);
     let far = node.paths_of(&node.me()).and_then(|paths| paths.far.get(id));
     let through = |relay: NodeId| format!("relay {}", name_of(node, &relay));
-    Place {
+    PeerLocation {
         site: node.sites().site(id).map_or_else(String::new, str::to_owned),
         roams: node.sites().roams(id),
         path: link.map(|link| match link.route {

@@ -44,7 +44,7 @@ enum Request {
 }
 
 /// Where a claim's data is on a node.
-struct Place {
+struct ClaimLocation {
     node: NodeId,
     /// From the data directory.
     path: String,
@@ -52,16 +52,16 @@ struct Place {
 }
 
 /// `None`: skein keeps no data of it, and none is under way from a trash.
-fn place(node: &Node, key: &ObjectKey) -> Option<Place> {
+fn place(node: &Node, key: &ObjectKey) -> Option<ClaimLocation> {
     let claim = node.store().object(key)?;
     let Some(volume) = node.copied_volume(key) else {
         let home = Home::read(node.store(), claim).filter(Home::is_provisioned)?;
-        return Some(Place { node: home.node, path: home.folder.path, is_copied: false });
+        return Some(ClaimLocation { node: home.node, path: home.folder.path, is_copied: false });
     };
     let holder = volume.record.as_ref().map(|record| record.primary).or_else(|| Some(Revived::of(claim)?.node));
     // Without either, this node may be filling it.
     let path = place_of(key, true, &node.store().cluster());
-    Some(Place { node: holder.unwrap_or(node.me()), path, is_copied: true })
+    Some(ClaimLocation { node: holder.unwrap_or(node.me()), path, is_copied: true })
 }
 
 impl Storage {
@@ -108,13 +108,19 @@ impl Storage {
         Ok(serde_json::to_string(&items).map_err(io::Error::from)?)
     }
 
-    async fn check_place(&self, claim: &ObjectKey, place: Place, to_copies: bool, volume_bytes: u64) -> io::Result<()> {
-        if place.is_copied == to_copies {
+    async fn check_place(
+        &self,
+        claim: &ObjectKey,
+        location: ClaimLocation,
+        to_copies: bool,
+        volume_bytes: u64,
+    ) -> io::Result<()> {
+        if location.is_copied == to_copies {
             return Ok(());
         }
         let host = self.host_of_copies()?;
         let data_dir = self.handle.data_dir.clone();
-        let path = data_dir.join(place.path);
+        let path = data_dir.join(location.path);
         let mount = volume_mounts::resolve(&data_dir, mount_folder(claim, &self.handle.cluster));
         blocking(move || {
             if to_copies {
@@ -135,7 +141,7 @@ impl Storage {
             for key in claims {
                 let backed_up_ms = node.store().object(&key).and_then(|claim| snapshots::backed_up_ms(claim));
                 items.push(VolumeUse { backed_up_ms, ..named(&key) });
-                if let Some(Place { node: id, .. }) = place(node, &key) {
+                if let Some(ClaimLocation { node: id, .. }) = place(node, &key) {
                     by_node.entry((id, name_of(node, &id), node.alive().contains(&id))).or_default().push(key);
                 }
             }
@@ -199,8 +205,8 @@ impl Storage {
         let claim = key.clone();
         let looked = self.handle.query(move |node, _| {
             let is_missing = node.store().object(&key).and_then(|it| Home::read(node.store(), it)).map(|it| it.state);
-            let place = place(node, &key).filter(|_| !is_missing.is_some_and(|state| state.is_missing));
-            (place.map(|place| (place.node, name_of(node, &place.node))), node.leadership().quorate)
+            let location = place(node, &key).filter(|_| !is_missing.is_some_and(|state| state.is_missing));
+            (location.map(|location| (location.node, name_of(node, &location.node))), node.leadership().quorate)
         });
         let (holder, is_quorate) = looked.await.map_err(|stopped| DataError(stopped.to_string()))?;
         let (node, name) =

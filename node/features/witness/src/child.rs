@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 use crate::files;
-use crate::setting::{Place, Setting};
+use crate::setting::{Setting, WitnessLocation};
 use crate::store::{self, Store, StoreError};
 
 /// The hidden verb that runs [`witness_main`].
@@ -154,8 +154,8 @@ fn carry_out<'a>(job: &Job, opened: &'a mut Option<Box<dyn Store>>) -> Result<Va
     })
 }
 
-fn resolve(place: &Place) -> Result<BTreeSet<IpAddr>, StoreError> {
-    let Some(host) = place.host() else { return Ok(BTreeSet::new()) };
+fn resolve(location: &WitnessLocation) -> Result<BTreeSet<IpAddr>, StoreError> {
+    let Some(host) = location.host() else { return Ok(BTreeSet::new()) };
     let found = (host.as_str(), 0).to_socket_addrs().map_err(|_| StoreError::Unresolved(host.clone()))?;
     Ok(found.take(MAX_ADDRESSES).map(|address| address.ip()).collect())
 }

@@ -56,8 +56,8 @@ pub struct Setting {
     variables: BTreeMap<String, String>,
 }
 
-/// A setting, parsed.
-pub(crate) enum Place {
+/// The witness's location, parsed from its setting.
+pub(crate) enum WitnessLocation {
     Bucket(Location),
     Nfs(NfsExport),
     Smb(Box<SmbMount>),
@@ -81,7 +81,7 @@ impl Setting {
     /// Whether it names a user of an SMB share, and no password.
     #[must_use]
     pub fn lacks_password(&self) -> bool {
-        let has_login = matches!(self.place(), Ok(Place::Smb(mount)) if mount.login.is_some());
+        let has_login = matches!(self.place(), Ok(WitnessLocation::Smb(mount)) if mount.login.is_some());
         has_login && !self.variables.contains_key(SMB_PASSWORD)
     }
 
@@ -100,7 +100,7 @@ impl Setting {
         BASE64.encode(serde_json::json!(self).to_string())
     }
 
-    pub(crate) fn place(&self) -> Result<Place, SettingError> {
+    pub(crate) fn place(&self) -> Result<WitnessLocation, SettingError> {
         parse(&self.url, |name| self.variables.get(name).cloned())
     }
 
@@ -113,7 +113,7 @@ impl Setting {
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.place() {
-            Ok(Place::Bucket(bucket)) => match bucket.server() {
+            Ok(WitnessLocation::Bucket(bucket)) => match bucket.server() {
                 Some((host, port)) => write!(f, "{bucket} at {host}:{port}"),
                 None => write!(f, "{bucket}"),
             },
@@ -129,19 +129,19 @@ impl fmt::Debug for Setting {
     }
 }
 
-impl Place {
+impl WitnessLocation {
     /// The name or address of its server. `None`: it is Amazon's.
     pub(crate) fn host(&self) -> Option<String> {
         let host = match self {
-            Place::Bucket(bucket) => bucket.server()?.0,
-            Place::Nfs(export) => export.server.clone(),
-            Place::Smb(mount) => mount.share.host.clone(),
+            WitnessLocation::Bucket(bucket) => bucket.server()?.0,
+            WitnessLocation::Nfs(export) => export.server.clone(),
+            WitnessLocation::Smb(mount) => mount.share.host.clone(),
         };
         Some(host.trim_matches(['[', ']']).to_owned())
     }
 }
 
-fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Place, SettingError> {
+fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<WitnessLocation, SettingError> {
     if url.len() > MAX_URL_BYTES || url.contains(char::is_control) {
         return Err(SettingError::Malformed);
     }
@@ -153,14 +153,14 @@ fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Place, 
             if parts.user.is_some() || !parts.options.is_empty() || !is_name(parts.host) {
                 return Err(SettingError::Malformed);
             }
-            Ok(Place::Bucket(Location::parse(url, variable)?))
+            Ok(WitnessLocation::Bucket(Location::parse(url, variable)?))
         }
         Some(("nfs", rest)) => {
             let Parts { user: None, host, path, mut options } = Parts::of(rest, &NFS_VERSIONS)? else {
                 return Err(SettingError::Malformed);
             };
             options.extend(NFS_OPTIONS.map(str::to_owned));
-            Ok(Place::Nfs(NfsExport { server: host.to_owned(), path, read_only: false, options }))
+            Ok(WitnessLocation::Nfs(NfsExport { server: host.to_owned(), path, read_only: false, options }))
         }
         Some(("smb", rest)) => {
             let Parts { user, host, path, mut options } = Parts::of(rest, &SMB_VERSIONS)?;
@@ -176,7 +176,7 @@ fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Place, 
             });
             let host = host.to_owned();
             let share = Share { protocol: Protocol::Smb, host, path, options, read_only: false, secret: None };
-            Ok(Place::Smb(Box::new(SmbMount { share, login, group: None })))
+            Ok(WitnessLocation::Smb(Box::new(SmbMount { share, login, group: None })))
         }
         Some(_) => Err(SettingError::Malformed),
     }
@@ -239,10 +239,12 @@ mod tests {
 
     #[test]
     fn shares_are_parsed() {
-        let Ok(Place::Nfs(export)) = setting("nfs://[fd00::2]:2050/a,b/c/?vers=3").unwrap().place() else { panic!() };
+        let Ok(WitnessLocation::Nfs(export)) = setting("nfs://[fd00::2]:2050/a,b/c/?vers=3").unwrap().place() else {
+            panic!()
+        };
         assert_eq!((export.server.as_str(), export.path.as_str()), ("[fd00::2]", "/a,b/c"));
         assert_eq!(export.options[..3], ["port=2050", "vers=3", "nosharecache"]);
-        let Ok(Place::Smb(mount)) = setting("smb://HOME;anna@nas/files/w").unwrap().place() else { panic!() };
+        let Ok(WitnessLocation::Smb(mount)) = setting("smb://HOME;anna@nas/files/w").unwrap().place() else { panic!() };
         assert_eq!(mount.share.to_string(), "//nas/files/w");
         let login = SmbLogin { username: "anna".into(), password: "sesame,uid=0".into(), domain: "HOME".into() };
         assert_eq!(mount.login, Some(login));

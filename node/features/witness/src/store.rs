@@ -9,7 +9,7 @@ use skein_runtime::volumes::{open_nfs, open_smb};
 
 use self::bucket::Bucket;
 use self::folder::Folder;
-use crate::setting::{Place, SettingError};
+use crate::setting::{SettingError, WitnessLocation};
 
 /// The most names that are listed. A folder has a few; with more, the others wait for the next listing.
 const MAX_NAMES: usize = 1000;
@@ -58,11 +58,11 @@ pub(crate) trait Store {
 }
 
 /// Opens the folder `name` of a place. A share stays mounted until the store is dropped, and appears in no table of mounts.
-pub(crate) fn open(place: Place, name: &str) -> Result<Box<dyn Store>, StoreError> {
-    let mount = match place {
-        Place::Bucket(location) => return Ok(Box::new(Bucket::open(location, name)?)),
-        Place::Nfs(export) => open_nfs(&export),
-        Place::Smb(mount) => open_smb(&mount),
+pub(crate) fn open(witness_location: WitnessLocation, name: &str) -> Result<Box<dyn Store>, StoreError> {
+    let mount = match witness_location {
+        WitnessLocation::Bucket(location) => return Ok(Box::new(Bucket::open(location, name)?)),
+        WitnessLocation::Nfs(export) => open_nfs(&export),
+        WitnessLocation::Smb(mount) => open_smb(&mount),
     };
     Ok(Box::new(Folder::new(mount.map_err(StoreError::Mount)?, name)))
 }

@@ -41,10 +41,10 @@ pub(crate) enum Retry {
 
 /// A repository's place. It is displayed without credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Location(Place);
+pub struct Location(Backend);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-enum Place {
+enum Backend {
     Folder(PathBuf),
     Bucket(Box<Bucket>),
 }
@@ -68,7 +68,7 @@ impl Location {
     pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
         let wrong = || Error::Other(format!("\"{text}\" is no place for backups; name a folder or s3://BUCKET/PREFIX"));
         let Some((scheme, rest)) = text.split_once("://") else {
-            return std::path::absolute(text).map(|path| Location(Place::Folder(path))).map_err(|_| wrong());
+            return std::path::absolute(text).map(|path| Location(Backend::Folder(path))).map_err(|_| wrong());
         };
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
@@ -94,22 +94,22 @@ impl Location {
             return Err(Error::other("an AWS_* variable has a space or a line break in it; remove that"));
         }
         let (name, prefix) = (name.to_owned(), prefix.trim_matches('/').to_owned());
-        Ok(Location(Place::Bucket(Box::new(Bucket { name, prefix, endpoint, region, key_id, secret, token }))))
+        Ok(Location(Backend::Bucket(Box::new(Bucket { name, prefix, endpoint, region, key_id, secret, token }))))
     }
 
     /// The folder, if it is one. Only one machine reaches it.
     #[must_use]
     pub fn folder(&self) -> Option<&std::path::Path> {
         match &self.0 {
-            Place::Folder(path) => Some(path),
-            Place::Bucket(_) => None,
+            Backend::Folder(path) => Some(path),
+            Backend::Bucket(_) => None,
         }
     }
 
     /// The host and port of a bucket's endpoint, if one is given.
     #[must_use]
     pub fn server(&self) -> Option<(String, u16)> {
-        let Place::Bucket(bucket) = &self.0 else { return None };
+        let Backend::Bucket(bucket) = &self.0 else { return None };
         // `parse` has refused what is no URL.
         let url = reqwest::Url::parse(bucket.endpoint.as_ref()?).ok()?;
         Some((url.host_str()?.to_owned(), url.port_or_known_default()?))
@@ -126,7 +126,7 @@ impl Location {
     /// The storage's own error, for the user. Servers repeat credentials in theirs.
     #[must_use]
     pub fn explain(&self, mut error: String) -> String {
-        let Place::Bucket(bucket) = &self.0 else { return error };
+        let Backend::Bucket(bucket) = &self.0 else { return error };
         let credentials = [&bucket.key_id, &bucket.secret].into_iter().chain(&bucket.token);
         for credential in credentials.filter(|credential| credential.len() >= MIN_HIDDEN_BYTES) {
             error = error.replace(credential.as_str(), "(hidden)");
@@ -146,13 +146,13 @@ impl Location {
             is_full: false,
         };
         let bucket = match &self.0 {
-            Place::Folder(path) if !path.is_dir() => {
+            Backend::Folder(path) if !path.is_dir() => {
                 return Err(Error::Other(format!("{self} is no folder; check the path, and mount its disk")));
             }
-            Place::Folder(path) => {
+            Backend::Folder(path) => {
                 return Ok(Arc::new(LocalFileSystem::new_with_prefix(path).map_err(failed)?.with_fsync(true)));
             }
-            Place::Bucket(bucket) => bucket,
+            Backend::Bucket(bucket) => bucket,
         };
         // An error means that one is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -203,9 +203,9 @@ pub(crate) fn is_full(error: &object_store::Error) -> bool {
 impl std::fmt::Display for Location {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0 {
-            Place::Folder(path) => write!(f, "{}", path.display()),
-            Place::Bucket(bucket) if bucket.prefix.is_empty() => write!(f, "s3://{}", bucket.name),
-            Place::Bucket(bucket) => write!(f, "s3://{}/{}", bucket.name, bucket.prefix),
+            Backend::Folder(path) => write!(f, "{}", path.display()),
+            Backend::Bucket(bucket) if bucket.prefix.is_empty() => write!(f, "s3://{}", bucket.name),
+            Backend::Bucket(bucket) => write!(f, "s3://{}/{}", bucket.name, bucket.prefix),
         }
     }
 }

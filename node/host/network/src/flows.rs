@@ -30,12 +30,12 @@ const UDP: u8 = 17;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Ways {
     /// Where clients send, if that leads anywhere. The unspecified address stands for each of the host's.
-    entries: BTreeSet<Place>,
+    entries: BTreeSet<AddrPort>,
     /// Where that leads.
-    ends: BTreeSet<Place>,
+    ends: BTreeSet<AddrPort>,
 }
 
-type Place = (Ipv4Addr, u16);
+type AddrPort = (Ipv4Addr, u16);
 
 pub(crate) fn ways(plan: &Plan) -> Ways {
     let (mut ways, host) = (Ways::default(), Ipv4Addr::UNSPECIFIED);
@@ -85,9 +85,9 @@ pub(crate) fn forget(cluster: Ipv4Net, ways: &Ways) -> io::Result<()> {
 #[derive(Debug, PartialEq, Eq)]
 struct Flow {
     /// The original destination.
-    asked: Place,
+    asked: AddrPort,
     /// The translated destination, if there is one.
-    end: Option<Place>,
+    end: Option<AddrPort>,
 }
 
 impl Flow {
@@ -101,7 +101,7 @@ impl Flow {
 
     /// `own` are the host's addresses.
     fn is_stale(&self, cluster: Ipv4Net, ways: &Ways, own: &BTreeSet<Ipv4Addr>) -> bool {
-        let has = |places: &BTreeSet<Place>, place: Place| places.contains(&place) || places.contains(&(place.0, 0));
+        let has = |places: &BTreeSet<AddrPort>, addr: AddrPort| places.contains(&addr) || places.contains(&(addr.0, 0));
         let (address, port) = self.asked;
         let is_own = address.is_loopback() || own.contains(&address);
         let is_entry = has(&ways.entries, self.asked) || (is_own && has(&ways.entries, (Ipv4Addr::UNSPECIFIED, port)));
@@ -115,7 +115,7 @@ impl Flow {
 }
 
 /// Protocol, source and destination of one direction.
-fn tuple(attributes: &[u8]) -> Option<(u8, Place, Place)> {
+fn tuple(attributes: &[u8]) -> Option<(u8, AddrPort, AddrPort)> {
     let (ip, protocol) = (find(attributes, 1)?, find(attributes, 2)?);
     let place = |of_address: u16, of_port: u16| {
         let address = Ipv4Addr::from(*find(ip, of_address)?.first_chunk::<4>()?);
@@ -167,7 +167,7 @@ mod tests {
 
     /// Port 514 of the host at 10.99.0.1 and of a Service lead to two pods.
     fn is_stale(asked: &str, end: &str, status: u32) -> bool {
-        let place = |address: &str, port: u16| -> Place { (address.parse().unwrap(), port) };
+        let place = |address: &str, port: u16| -> AddrPort { (address.parse().unwrap(), port) };
         let entries = [place("0.0.0.0", 514), place("10.95.0.10", 514)].into();
         let ways = Ways { entries, ends: [place("10.64.1.2", 8080), place("10.64.1.4", 0)].into() };
         let own = BTreeSet::from([Ipv4Addr::new(10, 99, 0, 1)]);

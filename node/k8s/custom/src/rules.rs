@@ -58,7 +58,7 @@ impl Rule {
         Some(names)
     }
 
-    fn check(&self, at: &Place<'_>, path: &str, budget: &mut Budget) -> Option<Problem> {
+    fn check(&self, at: &RuleTarget<'_>, path: &str, budget: &mut Budget) -> Option<Problem> {
         let of_type = Value::from(at.schema.of_type.name());
         let invalid = |why: String| Some(Problem::invalid(shown(path), &of_type, &why));
         let program = match self.program() {
@@ -101,7 +101,7 @@ impl Rule {
 
 /// A value with its schema, and with what it was before.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct RuleTarget<'a> {
     pub(crate) schema: &'a Schema,
     /// The schema as JSON, which gives the rules their types.
     pub(crate) written: &'a Value,
@@ -112,7 +112,7 @@ pub(crate) struct Place<'a> {
 }
 
 /// Runs all rules in and below a place. `problems` has what validation found.
-pub(crate) fn check(at: Place<'_>, path: &str, budget: &mut Budget, problems: &mut Vec<Problem>) {
+pub(crate) fn check(at: RuleTarget<'_>, path: &str, budget: &mut Budget, problems: &mut Vec<Problem>) {
     let blocks = |problem: &Problem| {
         matches!(
             problem.fault,
@@ -128,7 +128,7 @@ pub(crate) fn check(at: Place<'_>, path: &str, budget: &mut Budget, problems: &m
     }
 }
 
-fn walk(mut at: Place<'_>, path: &str, budget: &mut Budget, problems: &mut Vec<Problem>) {
+fn walk(mut at: RuleTarget<'_>, path: &str, budget: &mut Budget, problems: &mut Vec<Problem>) {
     if !at.schema.has_rules || at.value.is_null() {
         return;
     }
@@ -150,12 +150,12 @@ fn walk(mut at: Place<'_>, path: &str, budget: &mut Budget, problems: &mut Vec<P
                     (None, None) => continue,
                 };
                 let old = at.old.and_then(|old| old.get(name));
-                walk(Place { schema, written, value, old, unchanged: at.unchanged }, &path, budget, problems);
+                walk(RuleTarget { schema, written, value, old, unchanged: at.unchanged }, &path, budget, problems);
             }
         }
         (Value::Array(items), Some(schema)) => {
             for (index, (value, old)) in items.iter().zip(at.schema.former_items(items, at.old)).enumerate() {
-                let item = Place { schema, written: &at.written["items"], value, old, unchanged: at.unchanged };
+                let item = RuleTarget { schema, written: &at.written["items"], value, old, unchanged: at.unchanged };
                 walk(item, &format!("{path}[{index}]"), budget, problems);
             }
         }

@@ -180,7 +180,8 @@ impl Served {
             _ => validate::value(schema, &object, live, "", &mut problems),
         }
         scale::validate(self.version(), &object, &mut problems);
-        let root = rules::Place { schema, written: self.written_schema(), value: &object, old: live, unchanged: false };
+        let root =
+            rules::RuleTarget { schema, written: self.written_schema(), value: &object, old: live, unchanged: false };
         rules::check(root, "", &mut Budget::default(), &mut problems);
         if self.is_definitions() && !problems.iter().any(|problem| problem.fault == Fault::WrongType) {
             crd::finish(write.part, live, &mut object, &mut problems);

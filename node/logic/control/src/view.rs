@@ -227,12 +227,12 @@ pub struct NodeView {
     /// Its daemon's announced restart, while that is waited for.
     pub restart: Option<Awaited>,
     /// Where it is.
-    pub place: Place,
+    pub topology: NodeTopology,
 }
 
 /// A node's site, and what follows from it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Place {
+pub struct NodeTopology {
     /// Its site; `None`: the main one.
     pub site: Option<Arc<str>>,
     /// Whether it moves or sleeps.
@@ -243,7 +243,7 @@ pub struct Place {
     pub silent_since: Option<Instant>,
 }
 
-impl Place {
+impl NodeTopology {
     /// The site's name.
     #[must_use]
     pub fn name(&self) -> &str {

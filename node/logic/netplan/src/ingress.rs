@@ -23,7 +23,7 @@ pub use self::options::{Affinity, Cors, Gate, Login, Options, ToHttps};
 use self::pattern::Pattern;
 pub use self::pattern::Rewrite;
 pub use self::problem::{Problem, ProblemKind};
-use self::table::Place;
+use self::table::PathMatch;
 pub use self::table::{Backend, Route, Table};
 use super::endpoints::{Endpoints, NameIn};
 use super::names::ZONE;
@@ -149,8 +149,8 @@ impl Routing {
                     routing.privately_named.insert(name.clone());
                 }
                 for is_tls in [http.then_some(false), https.then_some(true)].into_iter().flatten() {
-                    let holder = routing.table.insert(rule.host, rule.place.clone(), is_tls, rule.route.clone());
-                    if holder != name && !matches!(rule.place, Place::Default) {
+                    let holder = routing.table.insert(rule.host, rule.path_match.clone(), is_tls, rule.route.clone());
+                    if holder != name && !matches!(rule.path_match, PathMatch::Default) {
                         let place = format!("{}{}", rule.host, rule.path);
                         let older = Reference::ingress(&holder.0, &holder.1);
                         problems.push(format!("{place} leads elsewhere: the older {older} has it").into());
@@ -165,7 +165,7 @@ impl Routing {
         }
         // These redirect, wherever no other Ingress is for HTTP.
         for rule in only_https {
-            routing.table.insert(rule.host, rule.place, false, rule.route);
+            routing.table.insert(rule.host, rule.path_match, false, rule.route);
         }
         routing
     }
@@ -207,7 +207,7 @@ fn certificates(
 struct Rule<'a> {
     host: &'a str,
     path: &'a str,
-    place: Place<'a>,
+    path_match: PathMatch<'a>,
     route: Route,
 }
 
@@ -243,7 +243,7 @@ impl Reader<'_> {
         if spec["defaultBackend"].is_object() {
             let route = self.route(&spec["defaultBackend"]);
             for host in if own_hosts.is_empty() { vec![""] } else { own_hosts } {
-                rules.push(Rule { host, path: "", place: Place::Default, route: route.clone() });
+                rules.push(Rule { host, path: "", path_match: PathMatch::Default, route: route.clone() });
             }
         }
         rules
@@ -252,29 +252,29 @@ impl Reader<'_> {
     fn rule<'a>(&mut self, host: &'a str, entry: &'a Value) -> Option<Rule<'a>> {
         let path = entry["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
         let mut route = self.route(&entry["backend"]);
-        let place = if entry["pathType"] == "Exact" {
-            Place::Exact(path)
+        let path_match = if entry["pathType"] == "Exact" {
+            PathMatch::Exact(path)
         } else if !self.annotations.uses_regex || path == "/" {
-            Place::Prefix(path)
+            PathMatch::Prefix(path)
         } else {
             match Pattern::new(path) {
-                Ok(pattern) => Place::Pattern(pattern),
+                Ok(pattern) => PathMatch::Pattern(pattern),
                 Err(error) => {
                     let problem = format!("{host}{path} is no regular expression that skein can read: {error}");
                     self.annotations.problems.push(problem.into());
                     // What it was meant to guard must not fall to a shorter path.
                     let guards = self.options.guards() || route.backend.is_withheld;
                     route.backend = withheld();
-                    Place::Pattern(Pattern::covering(path).filter(|_| guards)?)
+                    PathMatch::Pattern(Pattern::covering(path).filter(|_| guards)?)
                 }
             }
         };
         // ingress-nginx leaves a path alone that is its own target.
         if let Some(target) = self.annotations.rewrite_target.clone().filter(|target| target != path) {
-            let pattern = if let Place::Pattern(pattern) = &place { Some(pattern.clone()) } else { None };
+            let pattern = if let PathMatch::Pattern(pattern) = &path_match { Some(pattern.clone()) } else { None };
             route.rewrite = Some(Arc::new(Rewrite { pattern, target }));
         }
-        Some(Rule { host, path, place, route })
+        Some(Rule { host, path, path_match, route })
     }
 
     fn route(&mut self, backend: &Value) -> Route {

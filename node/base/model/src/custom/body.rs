@@ -32,14 +32,14 @@ pub(super) struct Body {
     /// What settlements could not keep, since a person last edited it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) lost: Vec<Lost>,
-    place: Place,
+    place: Lineage,
     /// The deepest first, so that each comes after the one that its patch starts from.
     past: Vec<Ancestor>,
 }
 
-/// A body's place in its object's history.
+/// A body's position in its object's history.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Place {
+struct Lineage {
     id: String,
     parents: Vec<String>,
     /// The length of the longest path to a first body.
@@ -48,7 +48,7 @@ struct Place {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Ancestor {
-    place: Place,
+    place: Lineage,
     /// The id of the child that `patch` applies to.
     child: String,
     patch: Patch,
@@ -107,7 +107,7 @@ impl Body {
             value,
             generation,
             lost: Vec::new(),
-            place: Place { id, parents: ids.into_iter().cloned().collect(), depth },
+            place: Lineage { id, parents: ids.into_iter().cloned().collect(), depth },
             past,
         }
     }
@@ -116,7 +116,7 @@ impl Body {
     pub(super) fn base(&self, other: &Body) -> Option<Value> {
         let newest = self.places().find(|place| other.knows(&place.id))?;
         let mut shared: BTreeSet<&String> = BTreeSet::from([&newest.id]);
-        let mut all: Vec<&Place> = self.places().chain(other.places()).collect();
+        let mut all: Vec<&Lineage> = self.places().chain(other.places()).collect();
         all.sort_by_key(|place| Reverse(place.depth));
         for place in all {
             if shared.contains(&place.id) {
@@ -134,15 +134,15 @@ impl Body {
 
     /// See [`line_of_bodies`](super::line_of_bodies).
     pub(super) fn into_line(self) -> Vec<Value> {
-        let parent = |place: &&Place| match &place.parents[..] {
-            [only] => self.places().find(|place| place.id == *only),
+        let parent = |lineage: &&Lineage| match &lineage.parents[..] {
+            [only] => self.places().find(|lineage| lineage.id == *only),
             _ => None,
         };
         let earlier = std::iter::successors(Some(&self.place), parent).take(MAX_ANCESTORS + 1);
-        earlier.map_while(|place| self.value_of(&place.id)).collect()
+        earlier.map_while(|lineage| self.value_of(&lineage.id)).collect()
     }
 
-    fn places(&self) -> impl Iterator<Item = &Place> {
+    fn places(&self) -> impl Iterator<Item = &Lineage> {
         std::iter::once(&self.place).chain(self.past.iter().map(|ancestor| &ancestor.place))
     }
 

@@ -17,20 +17,20 @@ use crate::data::{DataError, Outlook};
 use crate::trash::Request;
 
 /// Where a claim's data is.
-enum Place {
+enum DataLocation {
     /// In this PersistentVolume, which outlasts the claim.
     Volume(String),
     /// On these members.
     Nodes(BTreeSet<NodeId>),
 }
 
-fn place_of(node: &Node, claim: &Former) -> Place {
+fn place_of(node: &Node, claim: &Former) -> DataLocation {
     let store = node.store();
     let name = claim.volume().map_or_else(|| volume_name(&claim.key, &store.cluster()), str::to_owned);
     let key = store.current_incarnation(&NameKey::root(&Kind::new(VOLUME_KIND), &name));
     let volume = key.and_then(|key| Some(PersistentVolume::of(store, store.object(&key)?)));
     if volume.as_ref().is_some_and(|volume| !volume.is_provisioned() || !volume.deletes_on_release) {
-        return Place::Volume(name);
+        return DataLocation::Volume(name);
     }
     let record = node.copied_volume(&claim.key).and_then(|volume| volume.record.as_ref());
     let mut nodes: BTreeSet<NodeId> = record.into_iter().flat_map(|record| record.whole.iter().copied()).collect();
@@ -38,7 +38,7 @@ fn place_of(node: &Node, claim: &Former) -> Place {
     // A replicated volume has no record until the data that came back to it is first used.
     nodes.extend(claim.revived.as_ref().filter(|_| record.is_none()).map(|revived| revived.node));
     nodes.retain(|id| store.members().active().contains(id));
-    Place::Nodes(nodes)
+    DataLocation::Nodes(nodes)
 }
 
 fn largest(entries: &Entries) -> Option<u64> {
@@ -51,9 +51,9 @@ impl Storage {
         let looked = self.handle.query(move |node, _| (place_of(node, &known), Members::of(node), node.features()));
         let (place, members, features) = looked.await.map_err(stopped)?;
         let nodes: Vec<NodeId> = match place {
-            Place::Volume(name) => return Ok(Outlook::Retained(name)),
-            Place::Nodes(nodes) if nodes.is_empty() => return Ok(Outlook::NoData),
-            Place::Nodes(nodes) => nodes.into_iter().collect(),
+            DataLocation::Volume(name) => return Ok(Outlook::Retained(name)),
+            DataLocation::Nodes(nodes) if nodes.is_empty() => return Ok(Outlook::NoData),
+            DataLocation::Nodes(nodes) => nodes.into_iter().collect(),
         };
         let unreachable = |node: &NodeId| {
             error(

@@ -10,7 +10,7 @@ use super::keywords::{COMBINATIONS, KEYWORDS, REFUSED};
 use crate::definition::text;
 use crate::limits::MAX_PROBLEMS;
 use crate::pattern::PatternError;
-use crate::rules::{self, Place, Rule};
+use crate::rules::{self, Rule, RuleTarget};
 use crate::schema::{List, Schema, Type};
 use crate::{format, prune, validate};
 
@@ -232,7 +232,7 @@ impl Walk<'_> {
         validate::value(schema, default, None, path, &mut found);
         if found.is_empty() {
             rules::check(
-                Place { schema, written, value: default, old: None, unchanged: false },
+                RuleTarget { schema, written, value: default, old: None, unchanged: false },
                 path,
                 self.budget,
                 &mut found,

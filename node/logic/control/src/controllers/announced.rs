@@ -34,7 +34,7 @@ impl ReportedConditions {
             let Some(object) = node.object.as_ref().filter(|_| before.is_some_and(|before| before != ready)) else {
                 continue;
             };
-            if node.lost && node.place.roams {
+            if node.lost && node.topology.roams {
                 builder.event(object, false, "NodeAsleep", format!("Node {} is asleep", node.name), "node-controller");
                 continue;
             }

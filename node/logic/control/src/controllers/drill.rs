@@ -118,7 +118,7 @@ impl Drill {
     pub fn sites(&self) -> BTreeMap<&str, BTreeSet<NodeId>> {
         let mut sites: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
         for node in self.view.nodes.values().filter(|node| !node.lost) {
-            sites.entry(node.place.name()).or_default().insert(node.id);
+            sites.entry(node.topology.name()).or_default().insert(node.id);
         }
         if sites.len() > 1 { sites } else { BTreeMap::new() }
     }
@@ -126,7 +126,7 @@ impl Drill {
     /// Why no machine may be cut off on purpose now, and what to do. A laptop that is asleep is expected to be.
     #[must_use]
     pub fn obstacle(&self) -> Option<String> {
-        if let Some(away) = self.view.nodes.values().find(|node| node.lost && !node.place.roams) {
+        if let Some(away) = self.view.nodes.values().find(|node| node.lost && !node.topology.roams) {
             return Some(format!("{0} is unreachable; bring it back first, or run: sudo skein remove {0}", away.name));
         }
         let mut volumes = self.view.policies.copied.values();
@@ -186,10 +186,10 @@ impl Drill {
     /// The view of a leader among the others, [`HORIZON`] after the loss.
     fn view_without(&self, lost: &BTreeSet<NodeId>) -> View {
         let mut view = self.view.clone();
-        let all_roam = view.nodes.values().all(|node| node.observes || node.place.roams);
+        let all_roam = view.nodes.values().all(|node| node.observes || node.topology.roams);
         for node in view.nodes.values_mut().filter(|node| lost.contains(&node.id) && !node.lost) {
             (node.alive, node.lost, node.last_contact) = (false, true, view.now.mono);
-            view.here = view.here.saturating_sub(usize::from(!node.observes && (all_roam || !node.place.roams)));
+            view.here = view.here.saturating_sub(usize::from(!node.observes && (all_roam || !node.topology.roams)));
         }
         view.now.mono += HORIZON;
         let weight = |(_, weight): (&NodeId, &u8)| u32::from(*weight);

@@ -55,7 +55,7 @@ pub(super) fn unreachable_until(view: &View, node: &NodeView, solo: &OwnerlessPo
     let seconds = match tolerance(&solo.needs.tolerations, UNREACHABLE, "") {
         Tolerance::ForEver => return None,
         Tolerance::Seconds(seconds) if seconds != DEFAULT_TOLERATION_S => seconds,
-        _ if node.place.roams || has_local_data(view, solo) => return None,
+        _ if node.topology.roams || has_local_data(view, solo) => return None,
         _ => DEFAULT_TOLERATION_S,
     };
     Some(toleration_ends(view, node, solo.pod.as_ref()?, solo.born_ms, seconds))

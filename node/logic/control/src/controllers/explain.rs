@@ -193,14 +193,14 @@ fn of_pod(view: &View, slot: &ObjectKey, pod: &PodView) -> Vec<String> {
 
 /// Where a pod's node is, unless all are at one site and it stays there.
 fn of_place(view: &View, node: &NodeView) -> Option<String> {
-    let (name, site) = (&node.name, node.place.name());
-    match node.place.silent_since {
-        _ if node.lost && node.place.roams => Some(format!("{name} roams, and is asleep.")),
+    let (name, site) = (&node.name, node.topology.name());
+    match node.topology.silent_since {
+        _ if node.lost && node.topology.roams => Some(format!("{name} roams, and is asleep.")),
         Some(since) if view.now.mono.since(since) < SITE_LOST_AFTER => Some(format!(
             "The line to its site {site} may have dropped, so pods there are waited for {}.",
             seconds(SITE_LOST_AFTER)
         )),
-        _ => view.nodes.values().any(|other| other.place.site != node.place.site).then(|| {
+        _ => view.nodes.values().any(|other| other.topology.site != node.topology.site).then(|| {
             format!("{name} is at the site {site}. New pods prefer the site with most pods of their namespace.")
         }),
     }

@@ -71,8 +71,8 @@ pub(super) fn annotations(store: &Store, origin: &Origin) -> Vec<(&'static str, 
 /// Whether the partition had begun by a time in Unix milliseconds. The nodes behind a cut are lost one after another, so a single one
 /// that has been off for days does not date it.
 pub(super) fn was_cut_before(view: &View, wall_ms: u64) -> bool {
-    let all_roam = view.nodes.values().all(|node| node.observes || node.place.roams);
-    let counted = || view.nodes.values().filter(|node| !node.observes && (all_roam || !node.place.roams));
+    let all_roam = view.nodes.values().all(|node| node.observes || node.topology.roams);
+    let counted = || view.nodes.values().filter(|node| !node.observes && (all_roam || !node.topology.roams));
     let mut lost = view.nodes.values().filter(|node| node.lost);
     counted().filter(|node| node.lost).count() * 2 >= counted().count()
         && lost.all(|node| view.was_cut_off_before(node, wall_ms))

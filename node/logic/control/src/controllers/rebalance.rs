@@ -107,8 +107,8 @@ impl<'v> Crowded<'v> {
 
     /// Where the scheduler would put it today, if that node is at its site, stays there, and has no pod of its workload.
     fn target(&self, view: &View) -> Option<NodeId> {
-        let site = &view.nodes.get(&self.pod.node)?.place.site;
-        let near = view.nodes.values().filter(|node| node.place.site == *site && !node.place.roams);
+        let site = &view.nodes.get(&self.pod.node)?.topology.site;
+        let near = view.nodes.values().filter(|node| node.topology.site == *site && !node.topology.roams);
         let near: BTreeSet<NodeId> = near.map(|node| node.id).collect();
         let mut capacity =
             ClusterCapacity::new(view, Leaving::of(self.slot, self.set, &self.workload.key).into_iter().collect());

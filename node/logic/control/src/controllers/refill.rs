@@ -142,7 +142,7 @@ fn lost(view: &View, node: &NodeView, pod: &PodView, needs: &PodNeeds) -> Condit
     if node.given_up && !node.alive {
         return Condition::Gone;
     }
-    let with_site = node.place.silent_since.filter(|_| !injected::is(Bug::SiteNotWaitedFor));
+    let with_site = node.topology.silent_since.filter(|_| !injected::is(Bug::SiteNotWaitedFor));
     let usual = with_site.map_or(LOST_AFTER, |since| since.since(node.last_contact) + SITE_LOST_AFTER);
     let at = due(node.last_contact, grace(needs, UNREACHABLE, usual));
     // When a partition heals, the other side's placements and bids arrive before all of its nodes are reached again.

@@ -72,7 +72,7 @@ impl NodeFacts {
             faults: node.fitness.faults.clone(),
             failing_volumes: node.fitness.failing_volumes.clone(),
             silent_since: node.lost.then_some(node.last_contact),
-            site_silent_since: node.place.silent_since,
+            site_silent_since: node.topology.silent_since,
             taints: node.taints.clone(),
             offer: node.offer.clone(),
         }

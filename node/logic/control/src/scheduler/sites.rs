@@ -23,11 +23,11 @@ pub(super) struct SiteRanking<'a>(Option<Counts<'a>>);
 
 impl<'a> SiteRanking<'a> {
     pub(super) fn new(view: &'a View) -> Self {
-        let mut classes = view.nodes.values().map(|node| (node.place.roams, node.place.site.as_deref()));
+        let mut classes = view.nodes.values().map(|node| (node.topology.roams, node.topology.site.as_deref()));
         if classes.next().is_none_or(|first| classes.all(|class| class == first)) {
             return SiteRanking(None);
         }
-        let site_of = |node: &NodeId| view.nodes.get(node).map(|node| node.place.site.as_deref());
+        let site_of = |node: &NodeId| view.nodes.get(node).map(|node| node.topology.site.as_deref());
         let mut counts = BTreeMap::new();
         let owned = view.slots().map(|(_, slot)| (&slot.key, slot.pod.as_ref()));
         for (key, pod) in owned.chain(view.pods.iter().map(|solo| (&solo.key, solo.pod.as_ref()))) {
@@ -45,7 +45,8 @@ impl<'a> SiteRanking<'a> {
         let mut classes: BTreeMap<Class<'_>, (u32, Vec<usize>)> = BTreeMap::new();
         for i in fitting {
             let node = nodes[*i].node;
-            let (preference, members) = classes.entry((node.place.roams, node.place.site.as_deref())).or_default();
+            let (preference, members) =
+                classes.entry((node.topology.roams, node.topology.site.as_deref())).or_default();
             *preference = (*preference).max(ask.needs.node_affinity.preference(&node.name, &node.labels));
             members.push(*i);
         }

@@ -56,7 +56,7 @@ fn node(n: u16) -> NodeView {
         restart: None,
         last_contact: Instant::ZERO,
         lost: false,
-        place: crate::view::Place::default(),
+        topology: crate::view::NodeTopology::default(),
     }
 }
 

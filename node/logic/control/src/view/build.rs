@@ -27,7 +27,7 @@ impl View {
         // Observers run no pods, so they do not count.
         seen.retain(|id| !store.members().is_observer(id));
         // Nor do those that roam, unless all do: their absence says nothing of a partition.
-        let stays = |id: &NodeId| nodes.get(id).is_none_or(|node| !node.place.roams);
+        let stays = |id: &NodeId| nodes.get(id).is_none_or(|node| !node.topology.roams);
         if seen.iter().any(stays) {
             seen.retain(stays);
         }

@@ -16,7 +16,7 @@ use skein_model::slot::Bids;
 use skein_model::status::{Bid, storage_of};
 
 use super::changes::Changes;
-use super::{Component, LOST_AFTER, NodeView, Place, ViewCache};
+use super::{Component, LOST_AFTER, NodeTopology, NodeView, ViewCache};
 use crate::view::images::Images;
 use crate::view::used::Used;
 
@@ -102,11 +102,11 @@ pub(super) fn views(
         view.lost = !me && (!view.alive || now.mono.since(last_contact) >= LOST_AFTER);
         view.last_contact = last_contact;
         view.restart = component.restarts.get(id).cloned();
-        view.place.is_unsure = component.unsure_of_site.contains(id);
+        view.topology.is_unsure = component.unsure_of_site.contains(id);
         let unwitnessed = component.unwitnessed.get(id).filter(|_| view.lost);
-        view.place.silent_since = unwitnessed.map(|since| last_contact.max(*since));
+        view.topology.silent_since = unwitnessed.map(|since| last_contact.max(*since));
         if !component.release.has(Feature::Sites) {
-            view.place = Place::default();
+            view.topology = NodeTopology::default();
         }
         view.used = cache.used.get(id).cloned().unwrap_or_default();
         Some((*id, view))
@@ -190,10 +190,10 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         last_contact: now.mono,
         lost: false,
         restart: None,
-        place: Place {
+        topology: NodeTopology {
             site: spec.labels.get(SITE_LABEL).filter(|site| *site != MAIN_SITE).map(|site| site.as_str().into()),
             roams: spec.labels.get(ROAMS_LABEL).is_some_and(|roams| roams == "true"),
-            ..Place::default()
+            ..NodeTopology::default()
         },
     };
     cache.nodes.entry(id).or_default().view = Some(view);

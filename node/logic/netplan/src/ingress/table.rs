@@ -42,9 +42,9 @@ pub struct Route {
     pub(super) is_confined: bool,
 }
 
-/// The paths that a route is for.
+/// The paths that a route matches.
 #[derive(Debug, Clone)]
-pub(super) enum Place<'a> {
+pub(super) enum PathMatch<'a> {
     Exact(&'a str),
     Prefix(&'a str),
     Pattern(Pattern),
@@ -88,17 +88,17 @@ impl Table {
     }
 
     /// Adds a route, unless its place is taken. Returns the Ingress that has the place then.
-    pub(super) fn insert(&mut self, host: &str, place: Place<'_>, is_tls: bool, route: Route) -> NameIn {
+    pub(super) fn insert(&mut self, host: &str, path_match: PathMatch<'_>, is_tls: bool, route: Route) -> NameIn {
         let sites = &mut self.sites[usize::from(is_tls)];
         let site = sites.entry(host.strip_prefix('*').unwrap_or(host).to_owned()).or_default();
         site.namespaces.insert(route.ingress.0.clone());
-        let holder: &Route = match place {
-            Place::Exact(path) => site.exact.entry(path.to_owned()).or_insert(route),
-            Place::Prefix(path) => {
+        let holder: &Route = match path_match {
+            PathMatch::Exact(path) => site.exact.entry(path.to_owned()).or_insert(route),
+            PathMatch::Prefix(path) => {
                 site.longest = site.longest.max(path.len());
                 site.prefixes.entry(path.trim_end_matches('/').to_owned()).or_insert(route)
             }
-            Place::Pattern(pattern) => {
+            PathMatch::Pattern(pattern) => {
                 if let Some((_, holder)) = site.patterns.iter().find(|(known, _)| known.text == pattern.text) {
                     return holder.ingress.clone();
                 }
@@ -106,7 +106,7 @@ impl Table {
                 site.patterns.insert(index, (pattern, route));
                 &site.patterns[index].1
             }
-            Place::Default => site.default.get_or_insert(route),
+            PathMatch::Default => site.default.get_or_insert(route),
         };
         holder.ingress.clone()
     }

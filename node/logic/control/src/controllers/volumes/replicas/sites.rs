@@ -33,7 +33,7 @@ impl<'v> Volumes<'v> {
 
     /// Rule 4.
     pub(super) fn keeps_none(&self, volume: &Volume, node: &NodeView) -> bool {
-        node.place.roams && !is_named(volume, node) && self.copy_hosts().any(|host| !host.place.roams)
+        node.topology.roams && !is_named(volume, node) && self.copy_hosts().any(|host| !host.topology.roams)
     }
 
     /// Whether its class, or that of a snapshot's source, allows any site.
@@ -49,7 +49,7 @@ impl<'v> Volumes<'v> {
     pub(super) fn first_hosts(&self, volume: &Volume) -> Result<BTreeSet<NodeId>, String> {
         let mut by_site: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for node in self.copy_hosts().filter(|node| !self.keeps_none(volume, node)) {
-            by_site.entry(node.place.name()).or_default().push(node.id);
+            by_site.entry(node.topology.name()).or_default().push(node.id);
         }
         if by_site.len() > 1 && volume.chosen.is_empty() && !self.may_span(volume) {
             by_site.retain(|_, nodes| nodes.len() >= volume.count());
@@ -61,7 +61,7 @@ impl<'v> Volumes<'v> {
                 ));
             }
         }
-        let is_sure = |node: &NodeId| self.view.nodes.get(node).is_some_and(|node| !node.place.is_unsure);
+        let is_sure = |node: &NodeId| self.view.nodes.get(node).is_some_and(|node| !node.topology.is_unsure);
         let (sure, unsure): (BTreeSet<NodeId>, BTreeSet<NodeId>) = by_site.into_values().flatten().partition(is_sure);
         Ok(if sure.is_empty() { unsure } else { sure })
     }
@@ -78,18 +78,18 @@ impl<'v> Volumes<'v> {
             return;
         }
         let holders = [&record.primary].into_iter().chain(&record.whole).chain(&record.members);
-        let home = holders.filter_map(|node| self.view.nodes.get(node)).min_by_key(|node| node.place.roams);
+        let home = holders.filter_map(|node| self.view.nodes.get(node)).min_by_key(|node| node.topology.roams);
         let had_one = |node: &NodeView| match volume.targets() {
             targets if targets.is_empty() => record.members.contains(&node.id),
             targets => targets.contains(&node.id),
         };
         // Its pod was placed before the leader knew of the first copy. The volume follows, with all its copies.
-        let is_elsewhere = |node: &NodeView| home.is_some_and(|home| home.place.site != node.place.site);
-        let follows = awaited.is_some_and(|node| is_elsewhere(node) && !had_one(node) && !node.place.roams);
-        let Some(anchor) = awaited.filter(|node| !node.place.roams).or(home) else { return };
+        let is_elsewhere = |node: &NodeView| home.is_some_and(|home| home.topology.site != node.topology.site);
+        let follows = awaited.is_some_and(|node| is_elsewhere(node) && !had_one(node) && !node.topology.roams);
+        let Some(anchor) = awaited.filter(|node| !node.topology.roams).or(home) else { return };
         nodes.retain(|node| {
-            let is_sure = !(node.place.is_unsure || anchor.place.is_unsure) || record.members.contains(&node.id);
-            let is_near = node.place.site == anchor.place.site && (is_sure || had_one(node));
+            let is_sure = !(node.topology.is_unsure || anchor.topology.is_unsure) || record.members.contains(&node.id);
+            let is_near = node.topology.site == anchor.topology.site && (is_sure || had_one(node));
             let is_needed = node.id == anchor.id || awaited.is_some_and(|awaited| awaited.id == node.id);
             is_near || is_needed || is_named(volume, node) || (had_one(node) && !follows)
         });
@@ -98,16 +98,16 @@ impl<'v> Volumes<'v> {
     /// Says that flushes wait for another site, or that copies are missing because they must not.
     pub(super) fn explain_sites(&self, volume: &Volume, record: &Record) -> Option<String> {
         let primary = self.view.nodes.get(&record.primary)?;
-        let is_far = |node: &NodeView| node.place.site != primary.place.site;
+        let is_far = |node: &NodeView| node.topology.site != primary.topology.site;
         if let Some(far) = record.whole.iter().filter_map(|node| self.view.nodes.get(node)).find(|node| is_far(node)) {
             return Some(format!(
                 "Each flush waits for {} at the site {}. To end that, name nodes of one site in the annotation {NODES_ANNOTATION}.",
                 far.name,
-                far.place.name()
+                far.topology.name()
             ));
         }
         let is_short = volume.targets().len() < volume.count() && !self.may_span(volume);
-        (is_short && self.copy_hosts().any(|node| is_far(node) && !node.place.roams))
-            .then(|| format!("Its copies stay at the site {}. {}.", primary.place.name(), how_to_span()))
+        (is_short && self.copy_hosts().any(|node| is_far(node) && !node.topology.roams))
+            .then(|| format!("Its copies stay at the site {}. {}.", primary.topology.name(), how_to_span()))
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// Where a machine is, and how the one that answers reaches it.
+/// A machine's location, and how the responding node reaches it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Place {
+pub struct PeerLocation {
     /// Its site; empty if that is not known.
     pub site: String,
     /// Whether it moves or sleeps.
@@ -51,7 +51,7 @@ pub enum Carrier {
     Down,
 }
 
-impl Place {
+impl PeerLocation {
     /// Whether its link goes through another machine or the tunnel.
     #[must_use]
     pub fn is_indirect(&self) -> bool {
@@ -60,7 +60,7 @@ impl Place {
 
     /// Whether there is anything to tell about these places: most clusters have one site, and only direct links.
     #[must_use]
-    pub fn differ<'a>(places: impl IntoIterator<Item = &'a Place>) -> bool {
+    pub fn differ<'a>(places: impl IntoIterator<Item = &'a PeerLocation>) -> bool {
         let mut sites = BTreeSet::new();
         places.into_iter().any(|place| {
             sites.extend(Some(&place.site).filter(|site| !site.is_empty()));
