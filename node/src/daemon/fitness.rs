@@ -39,9 +39,9 @@ const MOUNTS_ROUND: Duration = Duration::from_secs(10);
 /// How much of a failure of the pod network goes into the report.
 const COMPLAINT_CHARS: usize = 300;
 
-/// What the loops have found.
+/// The results of the fitness checks.
 #[derive(Debug, Default)]
-struct Found {
+struct CheckResults {
     /// Each with since when.
     faults: BTreeMap<Part, (Fault, Instant)>,
     free_bytes: Option<u64>,
@@ -49,7 +49,7 @@ struct Found {
 
 /// Where the loops put it.
 #[derive(Debug, Default)]
-struct Board(watch::Sender<Found>);
+struct Board(watch::Sender<CheckResults>);
 
 impl Board {
     /// A part has failed since `since`, or else works.

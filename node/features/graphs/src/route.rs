@@ -62,8 +62,8 @@ struct Context {
     warnings: Vec<String>,
 }
 
-/// What was asked for.
-struct Found {
+/// The resolved target of a request.
+struct ResolvedTarget {
     target: Target,
     /// The node with a machine's or a claim's present data.
     home: Option<NodeId>,
@@ -76,19 +76,19 @@ pub(crate) async fn serve(graphs: &Graphs, api: &ApiState, call: &Call) -> Resul
     let query = Query::parse(call.uri.query())?;
     let named = |name| Range::named(name).ok_or_else(|| Status::bad_request("range: must be hours, day or week"));
     let range = query.get("range").map(named).transpose()?;
-    let found = find(graphs, api, call, &query).await?;
-    if range.is_none() && !matches!(found.target, Target::Workloads(_)) {
-        return of_one_node(graphs, found).await;
+    let resolved = find(graphs, api, call, &query).await?;
+    if range.is_none() && !matches!(resolved.target, Target::Workloads(_)) {
+        return of_one_node(graphs, resolved).await;
     }
     let window = Window { range: range.unwrap_or(Range::Day), end_ms: now_ms() };
-    let mut reports = peers::gather(graphs, &Request::Graphs(found.target.clone(), window)).await?;
-    if matches!(found.target, Target::Machine(_)) {
+    let mut reports = peers::gather(graphs, &Request::Graphs(resolved.target.clone(), window)).await?;
+    if matches!(resolved.target, Target::Machine(_)) {
         hide_foreign_marks(api, call, &mut reports).await?;
     }
-    Ok(combine(&found, window, reports))
+    Ok(combine(&resolved, window, reports))
 }
 
-async fn find(graphs: &Graphs, api: &ApiState, call: &Call, query: &Query) -> Result<Found, Status> {
+async fn find(graphs: &Graphs, api: &ApiState, call: &Call, query: &Query) -> Result<ResolvedTarget, Status> {
     let namespace = query.get("namespace").unwrap_or("default");
     let get = async |resource: &'static Resource, namespace: &str, name: &str| {
         access::permit(api, &call.caller.user, &access::on_object(resource, "get", namespace, name, None)).await?;
@@ -99,7 +99,7 @@ async fn find(graphs: &Graphs, api: &ApiState, call: &Call, query: &Query) -> Re
         [Some(name), None, None, None] => {
             let id = id_of_node(&get(&NODES, "", name).await?.value).ok_or_else(|| Status::not_found(&NODES, name))?;
             let target = Target::Machine(graphs.handle.query(move |node, _| name_of(node, &id)).await?);
-            return Ok(Found { target, home: Some(id), capacity_bytes: None });
+            return Ok(ResolvedTarget { target, home: Some(id), capacity_bytes: None });
         }
         [None, Some(name), None, None] => {
             let key = get(&PERSISTENT_VOLUME_CLAIMS, namespace, name).await?.key.clone();
@@ -117,17 +117,17 @@ async fn find(graphs: &Graphs, api: &ApiState, call: &Call, query: &Query) -> Re
         }
         _ => return Err(Status::bad_request(USAGE)),
     };
-    Ok(Found { target: Target::Workloads(scope), home: None, capacity_bytes: None })
+    Ok(ResolvedTarget { target: Target::Workloads(scope), home: None, capacity_bytes: None })
 }
 
 /// A claim that has no data, or whose data skein does not keep, has no values.
-async fn find_claim(graphs: &Graphs, claim: ObjectKey) -> Result<Found, Status> {
-    let found = graphs.handle.query(move |node, _| {
+async fn find_claim(graphs: &Graphs, claim: ObjectKey) -> Result<ResolvedTarget, Status> {
+    let resolved = graphs.handle.query(move |node, _| {
         let (home, path) = volumes::place(node, &claim).unwrap_or_else(|| (node.me(), String::new()));
         let capacity_bytes = node.store().object(&claim).map(|claim| VolumeClaim::of(claim).request.bytes);
-        Found { target: Target::Volume(path), home: Some(home), capacity_bytes }
+        ResolvedTarget { target: Target::Volume(path), home: Some(home), capacity_bytes }
     });
-    Ok(found.await?)
+    Ok(resolved.await?)
 }
 
 pub(crate) fn parse_workload(text: &str) -> Result<(&'static Resource, &str), Status> {
@@ -147,10 +147,10 @@ pub(crate) async fn find_namespace(api: &ApiState, name: &str) -> Result<Namespa
     })
 }
 
-async fn of_one_node(graphs: &Graphs, found: Found) -> Result<GraphResponse, Status> {
-    let home = found.home.unwrap_or(graphs.handle.me);
+async fn of_one_node(graphs: &Graphs, resolved: ResolvedTarget) -> Result<GraphResponse, Status> {
+    let home = resolved.home.unwrap_or(graphs.handle.me);
     let name = graphs.handle.query(move |node, _| name_of(node, &home)).await?;
-    let path = if let Target::Volume(path) = found.target { Some(path) } else { None };
+    let path = if let Target::Volume(path) = resolved.target { Some(path) } else { None };
     let day = day::of(graphs, home, path).await;
     let Day { end_ms, cpu, memory, disk } =
         day.map_err(|error| Status::unavailable(format!("the graphs are on {name}: {error}"), 5))?;
@@ -165,7 +165,7 @@ async fn of_one_node(graphs: &Graphs, found: Found) -> Result<GraphResponse, Sta
         memory_bytes,
         memory_capacity_bytes,
         disk_bytes: Some(disk.values),
-        disk_capacity_bytes: Some(found.capacity_bytes.unwrap_or(disk.capacity)),
+        disk_capacity_bytes: Some(resolved.capacity_bytes.unwrap_or(disk.capacity)),
         ..GraphResponse::default()
     })
 }
@@ -187,7 +187,7 @@ async fn hide_foreign_marks(api: &ApiState, call: &Call, reports: &mut Reports) 
     Ok(())
 }
 
-fn combine(found: &Found, window: Window, reports: Reports) -> GraphResponse {
+fn combine(resolved: &ResolvedTarget, window: Window, reports: Reports) -> GraphResponse {
     let mut usage = vec![Value::default(); window.range.steps()];
     let mut disk = vec![None; window.range.steps()];
     let mut context = Context::default();
@@ -195,10 +195,10 @@ fn combine(found: &Found, window: Window, reports: Reports) -> GraphResponse {
     // The machines whose own marks concern the target.
     let mut involved = BTreeSet::new();
     for (machine, report) in reports {
-        let is_home = found.home == Some(machine.id);
+        let is_home = resolved.home == Some(machine.id);
         let report = match report {
             Ok(report) => report,
-            Err(why) if is_home || found.home.is_none() => {
+            Err(why) if is_home || resolved.home.is_none() => {
                 context.warnings.push(peers::silence(&machine, &why));
                 context.silent_machines.push(machine.name.clone());
                 involved.insert(machine.name);
@@ -208,7 +208,7 @@ fn combine(found: &Found, window: Window, reports: Reports) -> GraphResponse {
             Err(_) => continue,
         };
         let has_values = !report.usage.is_empty() || !report.disk.is_empty();
-        if has_values || is_home || found.home.is_none() {
+        if has_values || is_home || resolved.home.is_none() {
             context.warnings.extend(report.faults.iter().map(|fault| format!("{} {fault}.", machine.name)));
         }
         usage.iter_mut().zip(report.usage).for_each(|(sum, value)| sum.add(value));
@@ -220,7 +220,7 @@ fn combine(found: &Found, window: Window, reports: Reports) -> GraphResponse {
         context.machines.extend(has_values.then(|| machine.name.clone()));
         involved.extend((has_values || is_home).then_some(machine.name));
     }
-    if !matches!(found.target, Target::Machine(_)) {
+    if !matches!(resolved.target, Target::Machine(_)) {
         involved.extend(context.marks.iter().filter_map(|mark| match &mark.event {
             Event::Failover { from, .. } => Some(from.clone()),
             _ => None,
@@ -229,7 +229,7 @@ fn combine(found: &Found, window: Window, reports: Reports) -> GraphResponse {
     }
     context.marks = marks::merge(context.marks);
     context.has_more_marks |= marks::keep_newest(&mut context.marks, MAX_MARKS);
-    let has_usage = !matches!(found.target, Target::Volume(_));
+    let has_usage = !matches!(resolved.target, Target::Volume(_));
     let column = |field: fn(&Value) -> Option<u64>| has_usage.then(|| usage.iter().map(field).collect());
     GraphResponse {
         step_seconds: window.range.step_minutes() * 60,
@@ -238,8 +238,8 @@ fn combine(found: &Found, window: Window, reports: Reports) -> GraphResponse {
         cpu_capacity_millis: capacity.map(|it| it.cpu_millis),
         memory_bytes: column(|it| it.bytes),
         memory_capacity_bytes: capacity.map(|it| it.memory_bytes),
-        disk_bytes: found.home.map(|_| disk),
-        disk_capacity_bytes: found.capacity_bytes.or(capacity.map(|it| it.disk_bytes)),
+        disk_bytes: resolved.home.map(|_| disk),
+        disk_capacity_bytes: resolved.capacity_bytes.or(capacity.map(|it| it.disk_bytes)),
         restarts: column(|it| (it.restarts > 0 || it.bytes.is_some()).then_some(it.restarts)),
         context: Some(context),
     }
@@ -272,7 +272,7 @@ mod tests {
             (reported(4, &[]).0, Err(CallError::Timeout)),
         ];
         let window = Window { range: Range::Hours, end_ms: 0 };
-        let response = combine(&Found { target, home: None, capacity_bytes: None }, window, reports);
+        let response = combine(&ResolvedTarget { target, home: None, capacity_bytes: None }, window, reports);
         assert!(response.memory_bytes.unwrap().starts_with(&[Some(1), Some(3), None, Some(2)]));
         assert!(response.restarts.unwrap().starts_with(&[Some(0), Some(0), None, Some(0)]));
         let Context { machines, marks, warnings, .. } = response.context.unwrap();

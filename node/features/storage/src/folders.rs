@@ -58,19 +58,19 @@ async fn watch(storage: &Storage) {
         let Ok(folders) = storage.handle.query(move |node, _| node.own_folders_with(&former_ids)).await else { return };
         let mut sightings = Vec::new();
         for folder in folders {
-            let found = match look(storage, &folder).await {
-                Ok(found) => found,
+            let status = match look(storage, &folder).await {
+                Ok(status) => status,
                 Err(error) => {
                     let path = &folder.home.folder.path;
                     warnings.warn_once(&format!("the folder {path} of a claim cannot be read: {error}"));
                     continue;
                 }
             };
-            sightings.push(Sighting { home: folder.home.clone(), id: found.id });
-            if found.presence == Presence::New && !folder.is_reclaimed && !returned.contains(&folder.home.key) {
+            sightings.push(Sighting { home: folder.home.clone(), id: status.id });
+            if status.presence == Presence::New && !folder.is_reclaimed && !returned.contains(&folder.home.key) {
                 continue;
             }
-            let is_missing = found.presence != Presence::Present;
+            let is_missing = status.presence != Presence::Present;
             if storage.handle.query(move |node, now| node.note_folder(now, &folder.home, is_missing)).await.is_err() {
                 return;
             }
@@ -85,19 +85,19 @@ async fn watch(storage: &Storage) {
     }
 }
 
-/// What a look at a folder has found.
-struct Found {
+/// The result of checking a folder.
+struct FolderStatus {
     presence: Presence,
     /// `None` unless it is present.
     id: Option<FolderId>,
     has_become_idle: bool,
 }
 
-async fn look(storage: &Storage, folder: &OwnFolder) -> io::Result<Found> {
+async fn look(storage: &Storage, folder: &OwnFolder) -> io::Result<FolderStatus> {
     let data_dir = storage.handle.data_dir.clone();
     let own = folder.clone();
-    let found = blocking(move || look_on_disk(&data_dir, &own)).await?;
-    if found.has_become_idle {
+    let status = blocking(move || look_on_disk(&data_dir, &own)).await?;
+    if status.has_become_idle {
         // A pod that has begun since the core was asked took the note back before it was written.
         let key = folder.home.key.clone();
         let is_idle =
@@ -108,22 +108,22 @@ async fn look(storage: &Storage, folder: &OwnFolder) -> io::Result<Found> {
             blocking(move || markers::note_used(&data_dir, &name)).await?;
         }
     }
-    Ok(found)
+    Ok(status)
 }
 
 /// A folder that is found gets its marker, since it may have been made by an earlier release or a restore.
-fn look_on_disk(data_dir: &Path, folder: &OwnFolder) -> io::Result<Found> {
+fn look_on_disk(data_dir: &Path, folder: &OwnFolder) -> io::Result<FolderStatus> {
     let path = data_dir.join(&folder.home.folder.path);
     let presence = markers::presence(data_dir, &folder.marker, &path)?;
     if presence != Presence::Present {
-        return Ok(Found { presence, id: None, has_become_idle: false });
+        return Ok(FolderStatus { presence, id: None, has_become_idle: false });
     }
     markers::record(data_dir, &folder.marker, &path)?;
     if !folder.is_idle {
         markers::note_used(data_dir, &folder.marker.name)?;
     }
     let has_become_idle = folder.is_idle && markers::note_idle(data_dir, &folder.marker, &path)?;
-    Ok(Found { presence, id: Some(FolderId::at(&path)?), has_become_idle })
+    Ok(FolderStatus { presence, id: Some(FolderId::at(&path)?), has_become_idle })
 }
 
 /// Moves the folders of deleted claims to the trash. The core must allow it twice in a row: a node that catches up may learn of a claim's

@@ -72,7 +72,7 @@ impl Members {
 }
 
 /// Where a deleted claim's data is.
-enum Found {
+enum RecoverySource {
     /// It had none.
     Nothing,
     Volume(Rebinding),
@@ -132,9 +132,9 @@ impl Storage {
         former: &Former,
         new: Option<&ObjectKey>,
         accept_stale: bool,
-    ) -> Result<Found, DataError> {
+    ) -> Result<RecoverySource, DataError> {
         if !former.had_volume() {
-            return Ok(Found::Nothing);
+            return Ok(RecoverySource::Nothing);
         }
         let (known, named) = (former.clone(), new.cloned());
         let looked = self.handle.query(move |node, _| {
@@ -144,7 +144,7 @@ impl Storage {
         let (rebinding, gone, heir, members) = looked.await.map_err(stopped)?;
         let explain = |obstacle: Obstacle| error(&former.key, &obstacle.explain(|node| members.name(node)));
         if let Some(rebinding) = rebinding.map_err(explain)? {
-            return Ok(Found::Volume(rebinding));
+            return Ok(RecoverySource::Volume(rebinding));
         }
         let claims = std::iter::once(&former.key).chain(former.revived.as_ref().map(|revived| &revived.from));
         let claims: Vec<ObjectKey> = claims.cloned().collect();
@@ -157,7 +157,7 @@ impl Storage {
             let reasons = failures.iter().map(|(node, failure)| format!(" ({}: {failure})", members.name(node)));
             DataError(explain(obstacle).0 + reasons.collect::<String>().as_str())
         });
-        let Some(choice) = choice? else { return Ok(Found::Nothing) };
+        let Some(choice) = choice? else { return Ok(RecoverySource::Nothing) };
         if !members.is_upgraded {
             return Err(error(&former.key, "can come back once all nodes are upgraded; skein status names them"));
         }
@@ -166,7 +166,7 @@ impl Storage {
             return Err(error(&former.key, "needs a majority of the voters; undo again when that can be reached"));
         }
         let awaited = choice.awaited.iter().map(|node| members.name(node)).collect();
-        Ok(Found::Trash(choice, awaited))
+        Ok(RecoverySource::Trash(choice, awaited))
     }
 
     async fn revive_data(
@@ -185,17 +185,17 @@ impl Storage {
         };
         let until = Instant::now() + IN_USE_TIMEOUT;
         loop {
-            let found = Box::pin(self.find_data(&former, Some(&new), accept_stale)).await?;
-            match found {
-                Found::Nothing => return Ok(Vec::new()),
-                Found::Volume(_) if form.is_some() => {
+            let recovery = Box::pin(self.find_data(&former, Some(&new), accept_stale)).await?;
+            match recovery {
+                RecoverySource::Nothing => return Ok(Vec::new()),
+                RecoverySource::Volume(_) if form.is_some() => {
                     return Err(error(&former.key, "stays in its PersistentVolume, and so cannot be converted"));
                 }
-                Found::Volume(Rebinding { volume: None, edits }) => return Ok(edits),
-                Found::Volume(Rebinding { volume: Some(volume), edits }) => {
+                RecoverySource::Volume(Rebinding { volume: None, edits }) => return Ok(edits),
+                RecoverySource::Volume(Rebinding { volume: Some(volume), edits }) => {
                     return self.bind_volume(volume, &new).await.map(|()| edits);
                 }
-                Found::Trash(choice, awaited) if awaited.is_empty() => {
+                RecoverySource::Trash(choice, awaited) if awaited.is_empty() => {
                     let mut edits = form.map_or_else(|| former.edits(&choice.source), |it| it.edits(&choice.source));
                     let features = self.handle.query(|node, _| node.features()).await.map_err(stopped)?;
                     if features.has(Feature::ReturnedFolders)
@@ -205,13 +205,13 @@ impl Storage {
                     }
                     return Ok(edits);
                 }
-                Found::Trash(_, awaited) if Instant::now() >= until => {
+                RecoverySource::Trash(_, awaited) if Instant::now() >= until => {
                     let nodes = awaited.join(" and ");
                     let what =
                         format!("is still in use on {nodes}; undo again once the pods that name it have stopped");
                     return Err(error(&former.key, &what));
                 }
-                Found::Trash(..) => tokio::time::sleep(POLL_INTERVAL).await,
+                RecoverySource::Trash(..) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -315,8 +315,8 @@ impl ClaimData for Storage {
     fn check(&self, claim: DeletedClaim, accept_stale: bool) -> BoxFuture<'_, Result<bool, DataError>> {
         async move {
             let former = Former::of(claim.key, &claim.leaves);
-            let found = self.find_data(&former, None, accept_stale).await?;
-            Ok(!matches!(found, Found::Nothing))
+            let source = self.find_data(&former, None, accept_stale).await?;
+            Ok(!matches!(source, RecoverySource::Nothing))
         }
         .boxed()
     }

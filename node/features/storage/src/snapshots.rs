@@ -33,7 +33,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
-use self::starts::{Container, Found, Starting};
+use self::starts::{Container, StartLookup, Starting};
 use crate::Storage;
 
 mod capture;
@@ -118,7 +118,7 @@ impl StartGate for Gate {
             // While the daemon stops, the check says so.
             let Some(storage) = self.0.upgrade() else { return true };
             let container = Container::of(spec, "", &[]);
-            !matches!(storage.handle.query(move |node, _| container.find(node)).await, Ok(Found::Nothing))
+            !matches!(storage.handle.query(move |node, _| container.find(node)).await, Ok(StartLookup::Nothing))
         }
         .boxed()
     }
@@ -134,9 +134,9 @@ impl StartGate for Gate {
             let container = Container::of(spec, &image, &folders);
             let found = storage.handle.query(move |node, _| container.find(node)).await;
             let (starting, leader) = match found.map_err(|stopped| stopped.to_string())? {
-                Found::Nothing => return Ok(()),
-                Found::TakenBack => return Err("it belongs to an update that was undone".to_owned()),
-                Found::Claims { starting, leader, first_apply } => {
+                StartLookup::Nothing => return Ok(()),
+                StartLookup::TakenBack => return Err("it belongs to an update that was undone".to_owned()),
+                StartLookup::Claims { starting, leader, first_apply } => {
                     if let Some((workload, note)) = first_apply {
                         storage.note_claim(&workload, vec![note], Durability::Local).await;
                     }

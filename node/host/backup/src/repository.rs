@@ -30,7 +30,7 @@ const MAX_MANIFEST_BYTES: u64 = 1 << 30;
 pub(crate) const CHUNKS_AT_ONCE: usize = 4;
 
 /// Volumes with the names of their backups, by their claims' namespaces and names.
-pub(crate) type Found = BTreeMap<(String, String), (String, SavedVolume)>;
+pub(crate) type SavedVolumes = BTreeMap<(String, String), (String, SavedVolume)>;
 
 /// A folder or bucket, whatever it holds.
 #[derive(Debug, Clone)]
@@ -282,19 +282,23 @@ impl Repository {
     }
 
     /// For each of these claims, the first of these backups that has its volume.
-    pub(crate) async fn find(&self, mut claims: BTreeSet<(String, String)>, backups: &[String]) -> Result<Found> {
-        let mut found = Found::new();
+    pub(crate) async fn find(
+        &self,
+        mut claims: BTreeSet<(String, String)>,
+        backups: &[String],
+    ) -> Result<SavedVolumes> {
+        let mut volumes = SavedVolumes::new();
         for name in backups {
             if claims.is_empty() {
                 break;
             }
             for volume in self.volumes(name).await? {
                 if claims.remove(&volume.claim()) {
-                    found.insert(volume.claim(), (name.clone(), volume));
+                    volumes.insert(volume.claim(), (name.clone(), volume));
                 }
             }
         }
-        Ok(found)
+        Ok(volumes)
     }
 
     /// Writes a manifest, which makes its backup exist.

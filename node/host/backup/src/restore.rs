@@ -14,7 +14,7 @@ use crate::location::Location;
 use crate::lock::{Lock, Purpose};
 use crate::manifest::{Manifest, SavedImage, SavedVolume, Summary};
 use crate::objects::{CLAIM, Object};
-use crate::repository::{Found, Repository};
+use crate::repository::{Repository, SavedVolumes};
 use crate::schedule::{Heir, Schedule};
 
 mod apply;
@@ -32,7 +32,7 @@ pub struct Restore {
     manifest: Manifest,
     state: State,
     /// The data of its claims, from itself or from other backups.
-    data: Found,
+    data: SavedVolumes,
     /// Whether a claim may start empty if no backup has the data that it had.
     allows_empty: bool,
     /// Whether all its volumes have been read back too.

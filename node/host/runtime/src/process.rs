@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 
 use self::log_reader::LogReader;
 pub(super) use self::state::kill_pods;
-use self::state::{Found, Record, StateDir};
+use self::state::{Record, StateDir, StoredState};
 use super::ended::EndedLogs;
 use super::engine::{Engine, ImageError, StartError};
 use super::ledger::Ledger;
@@ -76,7 +76,7 @@ impl ProcessEngine {
         let unusable = |source| RuntimeError::StateDirectory { path: root.clone(), source };
         fs::create_dir_all(&root).map_err(unusable)?;
         for dir in StateDir::all(&root).map_err(unusable)? {
-            if matches!(dir.look(), Ok(Found::Unstarted)) {
+            if matches!(dir.look(), Ok(StoredState::Unstarted)) {
                 // If this fails, the container's next start removes it.
                 let _ = dir.remove();
             }
@@ -98,16 +98,16 @@ impl ProcessEngine {
     }
 
     /// The state of our container with this id. Waits for a shim that is still starting.
-    async fn look(&self, id: &ContainerRef) -> io::Result<Found> {
-        let Some(dir) = self.dir(id) else { return Ok(Found::Absent) };
-        let found = settled(&dir).await?;
-        if let Found::Running(record, _) | Found::Ended(record, ..) = &found
+    async fn look(&self, id: &ContainerRef) -> io::Result<StoredState> {
+        let Some(dir) = self.dir(id) else { return Ok(StoredState::Absent) };
+        let stored = settled(&dir).await?;
+        if let StoredState::Running(record, _) | StoredState::Ended(record, ..) = &stored
             && !self.is_ours(record)
         {
             let error_message = format!("{} belongs to node {}, not to this one", dir.path().display(), record.node);
             return Err(io::Error::other(error_message));
         }
-        Ok(found)
+        Ok(stored)
     }
 
     fn is_ours(&self, record: &Record) -> bool {
@@ -120,7 +120,7 @@ impl ProcessEngine {
             None
         } else if let Some(other) = &spec.network_of {
             match self.look(other).await {
-                Ok(Found::Running(record, _)) => record.ip,
+                Ok(StoredState::Running(record, _)) => record.ip,
                 _ => {
                     return Err(StartError::create(format!(
                         "container \"{}\" of its pod does not run",
@@ -201,8 +201,8 @@ impl ProcessEngine {
         }
         self.run_shim(dir).await?;
         match dir.look() {
-            Ok(Found::Running(record, started)) => Ok(state::info(&record, Some(&started), None)),
-            Ok(Found::Ended(record, started, ended)) => Ok(state::info(&record, started.as_ref(), Some(&ended))),
+            Ok(StoredState::Running(record, started)) => Ok(state::info(&record, Some(&started), None)),
+            Ok(StoredState::Ended(record, started, ended)) => Ok(state::info(&record, started.as_ref(), Some(&ended))),
             Ok(_) => Err(StartError::run("its state directory vanished while it started")),
             Err(error) => Err(StartError::run(error.to_string())),
         }
@@ -211,7 +211,9 @@ impl ProcessEngine {
     /// Where network probes go.
     async fn probe_target(&self, id: &ContainerRef) -> Result<(String, Box<Record>), String> {
         match self.look(id).await {
-            Ok(Found::Running(record, _)) => Ok((record.ip.clone().unwrap_or_else(|| "127.0.0.1".to_owned()), record)),
+            Ok(StoredState::Running(record, _)) => {
+                Ok((record.ip.clone().unwrap_or_else(|| "127.0.0.1".to_owned()), record))
+            }
             Ok(_) => Err("the container does not run".to_owned()),
             Err(error) => Err(error.to_string()),
         }
@@ -224,10 +226,10 @@ impl Engine for ProcessEngine {
         let mut infos = Vec::new();
         for dir in dirs {
             match settled(&dir).await {
-                Ok(Found::Running(record, started)) if self.is_ours(&record) => {
+                Ok(StoredState::Running(record, started)) if self.is_ours(&record) => {
                     infos.push(state::info(&record, Some(&started), None));
                 }
-                Ok(Found::Ended(record, started, ended)) if self.is_ours(&record) => {
+                Ok(StoredState::Ended(record, started, ended)) if self.is_ours(&record) => {
                     infos.push(state::info(&record, started.as_ref(), Some(&ended)));
                 }
                 Ok(_) => {}
@@ -249,11 +251,13 @@ impl Engine for ProcessEngine {
         let unsound = || StartError::create("its uid or name is not one that Kubernetes would allow");
         let dir = self.dir(&spec.id).ok_or_else(unsound)?;
         match self.look(&spec.id).await.map_err(|error| StartError::create(error.to_string()))? {
-            Found::Running(record, started) => return Ok(state::info(&record, Some(&started), None)),
-            Found::Ended(record, started, ended) => return Ok(state::info(&record, started.as_ref(), Some(&ended))),
-            Found::Starting => return Err(StartError::run("its shim is running but has not started it")),
-            Found::Absent => {}
-            Found::Unstarted => dir.remove().map_err(|error| StartError::create(error.to_string()))?,
+            StoredState::Running(record, started) => return Ok(state::info(&record, Some(&started), None)),
+            StoredState::Ended(record, started, ended) => {
+                return Ok(state::info(&record, started.as_ref(), Some(&ended)));
+            }
+            StoredState::Starting => return Err(StartError::run("its shim is running but has not started it")),
+            StoredState::Absent => {}
+            StoredState::Unstarted => dir.remove().map_err(|error| StartError::create(error.to_string()))?,
         }
         let result = self.create_and_start(&dir, spec).await;
         if result.is_err() {
@@ -268,18 +272,18 @@ impl Engine for ProcessEngine {
             Exit { message: "it was gone already".to_owned(), finished_at_ms: timestamp::now_ms(), ..Exit::default() };
         let Some(dir) = self.dir(id) else { return Ok(gone) };
         match self.look(id).await.map_err(|error| error.to_string())? {
-            Found::Absent | Found::Unstarted => return Ok(gone),
-            Found::Ended(_, _, ended) => return Ok(state::exit(&ended)),
-            Found::Starting => return Err("it has not started yet".to_owned()),
-            Found::Running(..) => {}
+            StoredState::Absent | StoredState::Unstarted => return Ok(gone),
+            StoredState::Ended(_, _, ended) => return Ok(state::exit(&ended)),
+            StoredState::Starting => return Err("it has not started yet".to_owned()),
+            StoredState::Running(..) => {}
         }
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         // The shim may have exited; the next poll detects that.
         let asked = dir.ask_to_stop(grace_ms);
         let _ = timeout(grace.saturating_add(KILL_LIMIT), until_free(&dir)).await;
         match (self.look(id).await.map_err(|error| error.to_string())?, asked) {
-            (Found::Ended(_, _, ended), _) => Ok(state::exit(&ended)),
-            (Found::Absent, _) => Ok(gone),
+            (StoredState::Ended(_, _, ended), _) => Ok(state::exit(&ended)),
+            (StoredState::Absent, _) => Ok(gone),
             (_, Err(error)) => Err(format!("its shim cannot be asked to stop it: {error}")),
             _ => Err(format!("it still runs {} s after it was killed", KILL_LIMIT.as_secs())),
         }
@@ -288,8 +292,8 @@ impl Engine for ProcessEngine {
     async fn remove(&self, id: &ContainerRef) -> Result<(), String> {
         let Some(dir) = self.dir(id) else { return Ok(()) };
         match self.look(id).await {
-            Ok(Found::Running(..)) => drop(self.stop(id, Duration::ZERO).await?),
-            Ok(Found::Ended(record, started, ended)) => {
+            Ok(StoredState::Running(..)) => drop(self.stop(id, Duration::ZERO).await?),
+            Ok(StoredState::Ended(record, started, ended)) => {
                 let info = state::info(&record, started.as_ref(), Some(&ended));
                 Box::pin(self.ended_logs.keep(info, self.logs(id, EndedLogs::options()))).await;
             }
@@ -328,7 +332,7 @@ impl Engine for ProcessEngine {
     async fn logs(&self, id: &ContainerRef, options: LogOptions) -> Result<LogStream, LogError> {
         let dir = self.dir(id).ok_or_else(|| LogError::not_found(id))?;
         match self.look(id).await {
-            Ok(Found::Running(..) | Found::Ended(..)) => {}
+            Ok(StoredState::Running(..) | StoredState::Ended(..)) => {}
             Ok(_) => return Err(LogError::not_found(id)),
             Err(error) => return Err(LogError::engine(id, error.to_string())),
         }
@@ -377,7 +381,7 @@ impl ProcessEngine {
     pub(super) async fn usage(&self) -> Result<Counters, String> {
         let dirs = StateDir::all(&self.root).map_err(|error| format!("{}: {error}", self.root.display()))?;
         let running = |dir: StateDir| match dir.look() {
-            Ok(Found::Running(record, started)) => Some((record, started.pid)),
+            Ok(StoredState::Running(record, started)) => Some((record, started.pid)),
             _ => None,
         };
         let running: Vec<_> = dirs.into_iter().filter_map(running).filter(|(record, _)| self.is_ours(record)).collect();
@@ -390,9 +394,9 @@ impl ProcessEngine {
 
     async fn tell_exit(&self, id: &ContainerRef, ledger: &Ledger, events: &mpsc::Sender<RuntimeEvent>) {
         let exit = match self.look(id).await {
-            Ok(Found::Ended(_, _, ended)) => state::exit(&ended),
-            Ok(Found::Running(..) | Found::Starting) => return,
-            Ok(Found::Absent | Found::Unstarted) => {
+            Ok(StoredState::Ended(_, _, ended)) => state::exit(&ended),
+            Ok(StoredState::Running(..) | StoredState::Starting) => return,
+            Ok(StoredState::Absent | StoredState::Unstarted) => {
                 let message = "its state directory is gone".to_owned();
                 Exit { message, finished_at_ms: timestamp::now_ms(), ..Exit::default() }
             }
@@ -422,14 +426,14 @@ fn beyond(spec: &ContainerSpec) -> Option<&'static str> {
 }
 
 /// The directory's state, once its shim has finished starting.
-async fn settled(dir: &StateDir) -> io::Result<Found> {
+async fn settled(dir: &StateDir) -> io::Result<StoredState> {
     for _ in 0..SHIM_LIMIT.as_millis() / 20 {
         match dir.look()? {
-            Found::Starting => sleep(Duration::from_millis(20)).await,
+            StoredState::Starting => sleep(Duration::from_millis(20)).await,
             found => return Ok(found),
         }
     }
-    Ok(Found::Starting)
+    Ok(StoredState::Starting)
 }
 
 /// Waits until no shim holds the directory any more.

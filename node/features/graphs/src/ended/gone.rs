@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_api::backend::Backend;
-use skein_api::logs::gone::{Found, GonePodQuery, GonePods};
+use skein_api::logs::gone::{GonePodLookup, GonePodQuery, GonePods};
 use skein_crdt_state::ObjectKey;
 use skein_kube::resource::{DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, REPLICA_SETS, STATEFUL_SETS};
 use skein_kube::status::Status;
@@ -16,11 +16,11 @@ use crate::ended::search::{Search, has_crashed};
 use crate::ended::{EndedPods, Located};
 
 impl GonePods for EndedPods {
-    fn find(&self, namespace: Arc<str>, query: GonePodQuery) -> BoxFuture<'_, Result<Found, Status>> {
+    fn find(&self, namespace: Arc<str>, query: GonePodQuery) -> BoxFuture<'_, Result<GonePodLookup, Status>> {
         Box::pin(async move {
             let backend = &*self.handle.api.backend;
             let Some(mut search) = Search::within(backend, namespace.clone()).await? else {
-                return Ok(Found::default());
+                return Ok(GonePodLookup::default());
             };
             let mut selecting = Vec::new();
             match &query {
@@ -38,7 +38,7 @@ impl GonePods for EndedPods {
                 }
             }
             if search.pod.is_none() && search.workloads.is_empty() {
-                return Ok(Found::default());
+                return Ok(GonePodLookup::default());
             }
             let (mut all, warnings) = self.kept(&search, self.machines().await?).await;
             if matches!(query, GonePodQuery::Selected(_)) {
@@ -49,7 +49,7 @@ impl GonePods for EndedPods {
             if matches!(query, GonePodQuery::Earlier { .. }) && all.iter().any(|it| has_crashed(&it.ended)) {
                 all.retain(|it| has_crashed(&it.ended));
             }
-            Ok(Found { outline: outline(&namespace, &all), warnings })
+            Ok(GonePodLookup { outline: outline(&namespace, &all), warnings })
         })
     }
 }

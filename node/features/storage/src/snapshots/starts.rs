@@ -39,8 +39,8 @@ pub(super) struct Starting {
     pub(super) claims: Vec<Member>,
 }
 
-/// What the state says about a container.
-pub(super) enum Found {
+/// The result of looking up a starting container in the state.
+pub(super) enum StartLookup {
     /// No claim concerns it.
     Nothing,
     /// An undo has taken its template back.
@@ -105,20 +105,20 @@ impl Container {
         }
     }
 
-    pub(super) fn find(&self, node: &Node) -> Found {
+    pub(super) fn find(&self, node: &Node) -> StartLookup {
         let store = node.store();
         let slot = self.slot.parse::<ObjectKey>().ok();
         let workload = slot.as_ref().and_then(|slot| store.object(&slot.outermost(WORKLOAD_DEPTH)?));
         let set = slot.as_ref().and_then(|slot| store.object(&slot.owner()?));
         if !node.features().has(Feature::Snapshots) {
-            return Found::Nothing;
+            return StartLookup::Nothing;
         } else if workload.zip(set).is_some_and(|(workload, set)| snapshots::is_taken_back(workload, set)) {
-            return Found::TakenBack;
+            return StartLookup::TakenBack;
         }
         let kind = Kind::new(VOLUME_CLAIM_KIND);
         let near = Vec::from_iter(store.live(&kind).filter(|claim| claim.key().namespace() == Some(&self.namespace)));
         if near.is_empty() {
-            return Found::Nothing;
+            return StartLookup::Nothing;
         }
         let update = slot.as_ref().and_then(|slot| update_of(node, slot));
         let update = update.unwrap_or_else(|| Update::of_single_pod(&self.image_id));
@@ -137,14 +137,14 @@ impl Container {
             claims.push(Member { key: claim.key().clone(), relation, holder: holder_of(node, claim) });
         }
         if claims.is_empty() {
-            return Found::Nothing;
+            return StartLookup::Nothing;
         }
         let starting = Starting { start, claims };
         let is_due = starting.decide(node).into_iter().flatten().any(|decision| matches!(decision, Decision::Take(_)));
         let holders = starting.claims.iter().filter_map(|member| member.holder);
         let leader = holders.filter(|holder| *holder == node.me() || node.alive().contains(holder)).min();
         let workload = workload.filter(|workload| project::KINDS.contains(&workload.key().kind().as_str()));
-        Found::Claims {
+        StartLookup::Claims {
             starting: Box::new(starting),
             leader: leader.filter(|_| is_due).unwrap_or(node.me()),
             first_apply: workload.and_then(|it| Some((it.key().clone(), project::note_first_apply(it)?))),

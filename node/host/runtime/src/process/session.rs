@@ -21,7 +21,7 @@ use super::super::dial::dial;
 use super::super::engine::Engine as _;
 use super::super::logs::LogOptions;
 use super::ProcessEngine;
-use super::state::{Found, Record};
+use super::state::{Record, StoredState};
 
 /// The interval for polling a command's exit after its output ends.
 const OUTCOME_EVERY: Duration = Duration::from_millis(10);
@@ -30,7 +30,7 @@ impl ProcessEngine {
     /// The record of a running container.
     pub(in super::super) async fn running(&self, id: &ContainerRef) -> Result<Box<Record>, SessionError> {
         match self.look(id).await {
-            Ok(Found::Running(record, _)) => Ok(record),
+            Ok(StoredState::Running(record, _)) => Ok(record),
             Ok(_) => Err(SessionError::not_running(id)),
             Err(error) => Err(SessionError::failed(error.to_string())),
         }

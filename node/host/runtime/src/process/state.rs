@@ -71,7 +71,7 @@ pub(crate) struct Ended {
 
 /// The container state found in a state directory.
 #[derive(Debug, Clone)]
-pub(crate) enum Found {
+pub(crate) enum StoredState {
     /// Its shim is alive and about to report the start.
     Starting,
     /// It runs.
@@ -87,7 +87,7 @@ pub(crate) enum Found {
 /// Lists containers, then kills those of the pods that `doomed` returns. Returns the count.
 pub(crate) fn kill_pods(root: &Path, doomed: impl FnOnce() -> BTreeSet<Arc<str>>) -> io::Result<usize> {
     let running = |dir: &StateDir| match dir.look() {
-        Ok(Found::Running(record, started)) => Some((record.spec.id.uid, started)),
+        Ok(StoredState::Running(record, started)) => Some((record.spec.id.uid, started)),
         _ => None,
     };
     let mut running: Vec<_> = StateDir::all(root)?.iter().filter_map(running).collect();
@@ -204,28 +204,28 @@ impl StateDir {
     }
 
     /// Reads the container's state.
-    pub(crate) fn look(&self) -> io::Result<Found> {
+    pub(crate) fn look(&self) -> io::Result<StoredState> {
         if !self.0.exists() {
-            return Ok(Found::Absent);
+            return Ok(StoredState::Absent);
         }
         // The lock is looked at before the files: when it was free, they do not change any more.
         let held = self.is_held();
         let record = match self.record() {
             Ok(record) => Box::new(record),
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !held => return Ok(Found::Unstarted),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !held => return Ok(StoredState::Unstarted),
             Err(error) => return Err(error),
         };
         let started: Option<Started> = optional(self.read("started.json"))?;
         if let Some(ended) = optional(self.read("exit.json"))? {
-            return Ok(Found::Ended(record, started, ended));
+            return Ok(StoredState::Ended(record, started, ended));
         }
         Ok(match (started, held) {
-            (Some(started), true) => Found::Running(record, started),
-            (None, true) => Found::Starting,
-            (None, false) => Found::Unstarted,
+            (Some(started), true) => StoredState::Running(record, started),
+            (None, true) => StoredState::Starting,
+            (None, false) => StoredState::Unstarted,
             (Some(started), false) => {
                 let ended = self.abandoned(&started)?;
-                Found::Ended(record, Some(started), ended)
+                StoredState::Ended(record, Some(started), ended)
             }
         })
     }

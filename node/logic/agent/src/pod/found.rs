@@ -9,7 +9,7 @@ use skein_model::runtime::network::SANDBOX;
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerState, Exit};
 use skein_model::status::{ContainerPhase, ContainerStatus, Phase, PodStatus};
 
-use super::network::Found;
+use super::network::AdoptionFault;
 use super::storage::{EVICTED, Storage};
 use super::{Admission, At, Pod};
 use crate::Context;
@@ -51,10 +51,10 @@ impl Pod {
         self.resume_network(sandboxes, ctx);
         let running: Vec<&ContainerInfo> = found.iter().filter(|info| info.state == ContainerState::Running).collect();
         let has_lost_address = !self.ip.is_empty() && running.iter().all(|info| info.ip.is_none());
-        self.network.found = if running.is_empty() {
-            Some(Found::Stopped)
+        self.network.adoption_fault = if running.is_empty() {
+            Some(AdoptionFault::Stopped)
         } else {
-            (has_lost_address && !self.network.exists()).then_some(Found::CutOff)
+            (has_lost_address && !self.network.exists()).then_some(AdoptionFault::CutOff)
         };
         if !attempts.is_empty() {
             self.volumes.were_used();
@@ -201,7 +201,7 @@ impl Pod {
         // Only the template gives their order.
         let Some(template) = &self.template else { return };
         let on_host = template.spec.host_network;
-        if self.network.found.take_if(|found| *found == Found::CutOff).is_some() && !on_host {
+        if self.network.adoption_fault.take_if(|found| *found == AdoptionFault::CutOff).is_some() && !on_host {
             return self.replace_lost_network();
         }
         let from = self.sidecars().next().unwrap_or(self.init.len());

@@ -33,7 +33,7 @@ pub(super) struct Own {
     /// Whether the pod began with one.
     is_own: bool,
     /// `None` unless the pod was taken over from the engine, and something was amiss.
-    pub(super) found: Option<Found>,
+    pub(super) adoption_fault: Option<AdoptionFault>,
     /// The pause container.
     sandbox: Option<Instance>,
     attempt: u32,
@@ -48,9 +48,9 @@ pub(super) struct Own {
     retry: Backoff,
 }
 
-/// What was amiss with a pod that was taken over.
+/// The fault of a pod at the time that it was adopted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum AdoptionFault {
     /// Nothing of it was running.
     Stopped,
     /// Its containers run without the address that it reported, and are yet to be restarted for that.
@@ -93,7 +93,7 @@ impl Pod {
     /// Requests the pod's network, or a new address for it. Returns whether containers may start.
     pub(super) fn prepare_network(&mut self, ctx: &mut Context<'_>) -> bool {
         let is_on_host = self.template.as_ref().is_none_or(|template| template.spec.host_network);
-        let has_begun = if self.network.found == Some(Found::Stopped) {
+        let has_begun = if self.network.adoption_fault == Some(AdoptionFault::Stopped) {
             self.all().any(Container::is_active)
         } else {
             self.all().any(|container| container.ever_started || container.instances().next().is_some())

@@ -240,67 +240,67 @@ fn is_needed(store: &Store, note: &ObjectKey) -> bool {
 
 /// The result of an orphan search; see the same fields of [`View`].
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct OrphanScan {
     pub(super) orphans: Vec<(ObjectKey, DeletionStep)>,
     pub(super) next: Option<Instant>,
     pub(super) terminating: Vec<(ObjectKey, DeletionStep)>,
 }
 
 /// Finds objects whose owners are all gone or terminating, and owners that are no longer blocked.
-pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &Changes, view: &View) -> Found {
+pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &Changes, view: &View) -> OrphanScan {
     cache.dependents.refresh(store, changes);
     let unchanged = cache.dependents.reachable.filter(|(before, _)| view.here <= *before);
     cache.dependents.reachable = Some((view.here, unchanged.map_or(now.mono, |(_, rose)| rose)));
     let (mut strays, next) = cache.dependents.collectable(store, now.mono, view);
     strays.extend(cache.dependents.notes.iter().filter(|note| !is_needed(store, note)).cloned());
     let orphans = strays.into_iter().map(|key| (key, DeletionStep::Delete)).collect();
-    let mut found = Found { orphans, next, terminating: Vec::new() };
+    let mut scan = OrphanScan { orphans, next, terminating: Vec::new() };
     let mut unblocked = cache.dependents.terminating.clone();
     unblocked.retain(|key| store.is_live(key));
     if !cache.dependents.owners.is_empty() {
-        by_owners(store, cache, view, &mut unblocked, &mut found);
+        by_owners(store, cache, view, &mut unblocked, &mut scan);
     }
     if view.release.has(Feature::WaitingDeletions) {
-        finish_marked(store, &cache.dependents, view.now.wall_ms, &mut found);
+        finish_marked(store, &cache.dependents, view.now.wall_ms, &mut scan);
     }
     let mut finished: Vec<(&ObjectKey, &str)> = unblocked.iter().map(|key| (key, FOREGROUND)).collect();
     for namespace in cache.dependents.emptying.difference(&unblocked).filter(|key| store.is_live(key)) {
         let is_direct = |object: &&Arc<ObjectState>| object.key().segments().len() == 2 && store.is_live(object.key());
-        let before = found.orphans.len();
+        let before = scan.orphans.len();
         let content = store.children(namespace).filter(is_direct);
-        found.orphans.extend(content.map(|object| (object.key().clone(), deletion(object, view))));
-        finished.extend((found.orphans.len() == before).then_some((namespace, NAMESPACE_CONTENT)));
+        scan.orphans.extend(content.map(|object| (object.key().clone(), deletion(object, view))));
+        finished.extend((scan.orphans.len() == before).then_some((namespace, NAMESPACE_CONTENT)));
     }
     let release =
         |(key, finalizer): (&ObjectKey, &str)| Some((key.clone(), Deletion::of(store.object(key)?).release(finalizer)));
-    found.terminating = finished.into_iter().filter_map(release).collect();
-    found
+    scan.terminating = finished.into_iter().filter_map(release).collect();
+    scan
 }
 
 /// Ends the deletions that wait for nothing, and those that wait only until no dependent names their object, or a definition has no objects.
-fn finish_marked(store: &Store, dependents: &Dependents, wall_ms: u64, found: &mut Found) {
+fn finish_marked(store: &Store, dependents: &Dependents, wall_ms: u64, scan: &mut OrphanScan) {
     for object in dependents.marked.iter().filter(|key| store.is_live(key)).filter_map(|key| store.object(key)) {
         let (key, deletion) = (object.key(), Deletion::of(object));
         if deletion.is_due() {
-            found.orphans.push((key.clone(), DeletionStep::Delete));
+            scan.orphans.push((key.clone(), DeletionStep::Delete));
         } else if deletion.awaits(CLEANUP) && key.kind().as_str() == DEFINITION_KIND {
             // An object that is younger than the request was made across a cut, and stays dormant.
             let requested = object.leaf("metadata.deletionTimestamp").map(|leaf| leaf.stamp);
-            let (kind, before) = (Kind::new(key.name()), found.orphans.len());
+            let (kind, before) = (Kind::new(key.name()), scan.orphans.len());
             let known = store.live(&kind).filter(|its| Some(its.born()) <= requested);
-            found.orphans.extend(known.map(|its| (its.key().clone(), Deletion::of(its).request(None, wall_ms))));
-            if found.orphans.len() == before {
-                found.orphans.push((key.clone(), deletion.release(CLEANUP)));
+            scan.orphans.extend(known.map(|its| (its.key().clone(), Deletion::of(its).request(None, wall_ms))));
+            if scan.orphans.len() == before {
+                scan.orphans.push((key.clone(), deletion.release(CLEANUP)));
             }
         } else if deletion.awaits(ORPHAN) {
-            let (uid, before) = (key.uid(&store.cluster()).to_string(), found.orphans.len());
+            let (uid, before) = (key.uid(&store.cluster()).to_string(), scan.orphans.len());
             let named = dependents.owners.iter().filter(|(_, owners)| owners.iter().any(|owner| owner.uid == uid));
             for dependent in named.filter(|(key, _)| store.is_live(key)).filter_map(|(key, _)| store.object(key)) {
                 let edits = OwnerReference::remove(dependent, &[uid.as_str()]);
-                found.orphans.extend((!edits.is_empty()).then(|| (dependent.key().clone(), DeletionStep::Edit(edits))));
+                scan.orphans.extend((!edits.is_empty()).then(|| (dependent.key().clone(), DeletionStep::Edit(edits))));
             }
-            if found.orphans.len() == before {
-                found.orphans.push((key.clone(), deletion.release(ORPHAN)));
+            if scan.orphans.len() == before {
+                scan.orphans.push((key.clone(), deletion.release(ORPHAN)));
             }
         }
     }
@@ -324,7 +324,7 @@ fn by_owners(
     cache: &mut ViewCache,
     view: &View,
     unblocked: &mut BTreeSet<ObjectKey>,
-    found: &mut Found,
+    scan: &mut OrphanScan,
 ) {
     let (alive, cluster, now) = (live_uids(store, cache, view), store.cluster(), view.now.mono);
     let going: BTreeMap<Arc<str>, ObjectKey> =
@@ -342,7 +342,7 @@ fn by_owners(
         };
         let (gone, others): (Vec<&OwnerReference>, Vec<&OwnerReference>) = owners.iter().partition(is_gone);
         if let Some((former, uid)) = gone.iter().find_map(|owner| Some((&owner.uid, made_again(owner, store, key)?))) {
-            found.orphans.push((key.clone(), DeletionStep::Edit(OwnerReference::redirect(object, former, &uid))));
+            scan.orphans.push((key.clone(), DeletionStep::Edit(OwnerReference::redirect(object, former, &uid))));
             continue;
         }
         // Kubernetes cannot look up a namespaced owner for an object in no namespace, and keeps that object.
@@ -350,7 +350,7 @@ fn by_owners(
             unknown_since.remove(key);
             let uids: Vec<&str> = gone.iter().map(|owner| owner.uid.as_str()).collect();
             let edits = if uids.is_empty() { Vec::new() } else { OwnerReference::remove(object, &uids) };
-            found.orphans.extend((!edits.is_empty()).then(|| (key.clone(), DeletionStep::Edit(edits))));
+            scan.orphans.extend((!edits.is_empty()).then(|| (key.clone(), DeletionStep::Edit(edits))));
             continue;
         }
         for owner in gone.iter().filter(|owner| owner.blocks).filter_map(|owner| going.get(&*owner.uid)) {
@@ -363,7 +363,7 @@ fn by_owners(
             let noticed = *unknown_since.entry(key.clone()).or_insert(now);
             let due = calm_from.max(if view.here < view.seen { noticed + AWAY_GRACE } else { now });
             if now < due {
-                found.next = Some(found.next.map_or(due, |next| next.min(due)));
+                scan.next = Some(scan.next.map_or(due, |next| next.min(due)));
                 continue;
             }
         } else if view.here < view.seen {
@@ -371,9 +371,9 @@ fn by_owners(
         }
         let counts_from = *unknown_since.entry(key.clone()).or_insert(now) + UNKNOWN_OWNER_GRACE;
         if !owners.is_empty() && (others.is_empty() || counts_from <= now) {
-            found.orphans.push((key.clone(), deletion(object, view)));
+            scan.orphans.push((key.clone(), deletion(object, view)));
         } else if counts_from > now && view.here >= view.seen {
-            found.next = Some(found.next.map_or(counts_from, |next| next.min(counts_from)));
+            scan.next = Some(scan.next.map_or(counts_from, |next| next.min(counts_from)));
         }
     }
 }

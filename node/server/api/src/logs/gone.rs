@@ -36,7 +36,7 @@ pub enum GonePodQuery {
 }
 
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct GonePodLookup {
     /// A Pod with what [`super::serve`] needs.
     pub outline: Option<Value>,
     /// A sentence for each machine that could not be asked.
@@ -45,7 +45,7 @@ pub struct Found {
 
 /// A feature that knows pods which are gone.
 pub trait GonePods: Send + Sync {
-    fn find(&self, namespace: Arc<str>, query: GonePodQuery) -> BoxFuture<'_, Result<Found, Status>>;
+    fn find(&self, namespace: Arc<str>, query: GonePodQuery) -> BoxFuture<'_, Result<GonePodLookup, Status>>;
 }
 
 pub(crate) fn is_asked(call: &Call, resource: &Resource) -> bool {
@@ -67,7 +67,7 @@ async fn find(api: &ApiState, call: &Call, namespace: &Arc<str>, query: GonePodQ
     let Some(source) = api.table().and_then(|table| table.gone_pods.clone()).filter(|_| is_allowed) else {
         return Ok(None);
     };
-    let Found { outline, warnings } = source.find(namespace.clone(), query).await?;
+    let GonePodLookup { outline, warnings } = source.find(namespace.clone(), query).await?;
     call.warnings.add(warnings);
     Ok(outline)
 }
