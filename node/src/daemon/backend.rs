@@ -8,8 +8,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use skein_api::backend::{
-    ApiRef, Backend, Known, LogError, LogRequest, LogSource, LogStream, NodeUsage, PeerStream, ProjectedChange,
-    Rendered, Stopped, UsageSource,
+    ApiRef, AuthoredObject, Backend, LogError, LogRequest, LogSource, LogStream, NodeUsage, PeerStream,
+    ProjectedChange, Rendered, Stopped, UsageSource,
 };
 use skein_api::managers::authored;
 use skein_api::metrics::Metrics;
@@ -98,7 +98,7 @@ impl Backend for Daemon {
         self.core.query(move |node, _| node.projection().get(&object).map(Rendered::detached)).boxed()
     }
 
-    fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>> {
+    fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<AuthoredObject>, Stopped>> {
         async move {
             let found = self.core.query(move |node, _| {
                 let rendered = node.projection().get(&object)?.detached();

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_api::backend::{
-    AllocationError, ApiRef, Authored, Backend, Custom, Known, LogError, LogRequest, LogSource, LogStream, NodeUsage,
-    PeerStream, ProjectedChange, Rendered, Stopped, UsageSource,
+    AllocationError, ApiRef, Authored, AuthoredObject, Backend, Custom, LogError, LogRequest, LogSource, LogStream,
+    NodeUsage, PeerStream, ProjectedChange, Rendered, Stopped, UsageSource,
 };
 use skein_api::metrics::Metrics;
 use skein_api::remote_logs::LogServer;
@@ -439,7 +439,7 @@ impl Backend for Fake {
         })
     }
 
-    fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>> {
+    fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<AuthoredObject>, Stopped>> {
         Box::pin(async move {
             let rendered = self.get(object.clone()).await?;
             let inner = self.inner.lock().unwrap();

@@ -32,7 +32,7 @@ use std::sync::{Mutex, PoisonError};
 
 use futures::future::join_all;
 use serde_json::Value;
-use skein_compose::plan::{self, Along, Known};
+use skein_compose::plan::{self, Along, ServiceSource};
 use skein_compose::{Cluster, Entry, Files, MAX_FILE_BYTES, Options, Problem, Project};
 
 use self::life::Typed;
@@ -132,7 +132,7 @@ async fn without_files(
         }
         ComposeVerb::Cp(flags) => Box::pin(inside::cp(client, &typed.cluster, &flags, progress)).await,
         ComposeVerb::Top { format, services } => {
-            let services = plan::select(&typed.cluster, Known::Name, &services, Along::Nothing)?;
+            let services = plan::select(&typed.cluster, ServiceSource::Name, &services, Along::Nothing)?;
             Box::pin(inside::top(client, &typed.cluster, &services, format)).await
         }
         ComposeVerb::Images { how, services } => lists::images(&typed.cluster, &services, &how),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skein_compose::plan::{self, Along, Here, Known, NewImage, Step};
+use skein_compose::plan::{self, Along, Here, NewImage, ServiceSource, Step};
 use skein_compose::progress::{self, Stage};
 use skein_compose::{Cluster, Entry, Files, Problem, Record, familiar, kept};
 
@@ -127,7 +127,7 @@ impl Request {
     }
 
     fn stop(&self, cluster: &Cluster, answer: &mut Plan) -> Result<Vec<Step>, Problem> {
-        let services = plan::select(cluster, Known::Name, &self.services, Along::Nothing)?;
+        let services = plan::select(cluster, ServiceSource::Name, &self.services, Along::Nothing)?;
         let steps = plan::stop(cluster, &services)?;
         answer.services = plan::services_in(&steps);
         answer.unconfirmed = progress::out_of_reach(cluster, &plan::ended_workloads(&steps));
@@ -143,7 +143,7 @@ impl Request {
     ) -> Result<Vec<Step>, ComposeErrors> {
         let restarts = self.verb == Verb::Restart;
         let along = if restarts { Along::Followers } else { Along::Dependencies };
-        let mut services = plan::select(cluster, Known::Profiles(&[]), &self.services, along)?;
+        let mut services = plan::select(cluster, ServiceSource::Profiles(&[]), &self.services, along)?;
         if self.services.is_empty() {
             // A service of a profile may be a restore, which must not run again unless it is named. One that runs or was stopped is in use.
             let is_in_use = |one: &progress::Service| !matches!(one.state, Stage::Completed | Stage::Failed);

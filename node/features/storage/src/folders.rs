@@ -13,7 +13,7 @@ use skein_runtime::volumes::markers::{self, Presence};
 use tokio::time::Instant;
 
 use crate::{Storage, Warnings};
-use replaced::{Known, Sighting};
+use replaced::{MountedFolders, Sighting};
 
 mod replaced;
 mod second;
@@ -50,7 +50,7 @@ async fn watch_second_folders(storage: &Storage) {
 
 async fn watch(storage: &Storage) {
     let (mut warnings, mut eager_until) = (Warnings::default(), Instant::now());
-    let mut known = Known::default();
+    let mut mounted = MountedFolders::default();
     loop {
         storage.stop_needless_transfers().await;
         let returned = storage.return_data(&mut warnings).await;
@@ -75,7 +75,7 @@ async fn watch(storage: &Storage) {
                 return;
             }
         }
-        if let Err(why) = known.update(storage, sightings).await {
+        if let Err(why) = mounted.update(storage, sightings).await {
             warnings.warn_once(&format!("containers may still have the old folder of a claim: {why}"));
         }
         let interval = if Instant::now() < eager_until { EAGER_INTERVAL } else { LOOK_INTERVAL };

@@ -61,13 +61,13 @@ impl Project {
 }
 
 #[derive(Default)]
-struct Known {
+struct OriginalsCache {
     projects: Vec<Project>,
     /// By original: the last container that had it, and when.
     mounted: BTreeMap<PathBuf, (String, Instant)>,
 }
 
-impl Known {
+impl OriginalsCache {
     fn note(&mut self, container: &OtherContainer) {
         for project in self.projects.iter().filter(|project| !project.has(container)) {
             let now = || (container.name.clone(), Instant::now());
@@ -96,24 +96,24 @@ impl Known {
     }
 }
 
-fn lock(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
-    known.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(cache: &Mutex<OriginalsCache>) -> MutexGuard<'_, OriginalsCache> {
+    cache.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs until the node stops.
 pub(crate) async fn watch(storage: &Storage) {
-    let known = Mutex::new(Known::default());
+    let cache = Mutex::new(OriginalsCache::default());
     tokio::select! {
-        _ = report(storage, &known) => {}
-        () = follow_engine(storage, &known) => {}
+        _ = report(storage, &cache) => {}
+        () = follow_engine(storage, &cache) => {}
     }
 }
 
-async fn follow_engine(storage: &Storage, known: &Mutex<Known>) {
+async fn follow_engine(storage: &Storage, cache: &Mutex<OriginalsCache>) {
     loop {
-        let has_projects = !lock(known).projects.is_empty();
+        let has_projects = !lock(cache).projects.is_empty();
         if let Some(docker) = storage.handle.runtime.docker().filter(|_| has_projects)
-            && let Err(why) = docker.follow_others(&|container| lock(known).note(&container)).await
+            && let Err(why) = docker.follow_others(&|container| lock(cache).note(&container)).await
         {
             debug!("the engine's own containers are not followed: {why}");
         }
@@ -122,13 +122,13 @@ async fn follow_engine(storage: &Storage, known: &Mutex<Known>) {
 }
 
 /// `None`: the node stops.
-async fn report(storage: &Storage, known: &Mutex<Known>) -> Option<()> {
+async fn report(storage: &Storage, cache: &Mutex<OriginalsCache>) -> Option<()> {
     let (mut changed, mut due) = (Vec::new(), Instant::now());
     let mut containers = Vec::new();
     loop {
         sleep(INTERVAL).await;
         let projects = projects(storage).await?;
-        lock(known).projects.clone_from(&projects);
+        lock(cache).projects.clone_from(&projects);
         if let Some(docker) = storage.handle.runtime.docker().filter(|_| !projects.is_empty()) {
             // An engine that does not answer is a trouble of its own, and what it last said still holds.
             if let Ok(Ok(listed)) = timeout(ENGINE_TIMEOUT, docker.others()).await {
@@ -136,7 +136,7 @@ async fn report(storage: &Storage, known: &Mutex<Known>) -> Option<()> {
             }
         }
         let is_due = Instant::now() >= due || projects.is_empty();
-        let mounted = Vec::from_iter(lock(known).mounted.keys().cloned());
+        let mounted = Vec::from_iter(lock(cache).mounted.keys().cloned());
         let look = move || {
             let begun = Instant::now();
             let deleted = Vec::from_iter(mounted.into_iter().filter(|path| !path.exists()));
@@ -146,8 +146,8 @@ async fn report(storage: &Storage, known: &Mutex<Known>) -> Option<()> {
         if let Some((looked, took)) = looked {
             (changed, due) = (looked, Instant::now() + took * REST_FACTOR);
         }
-        lock(known).mounted.retain(|path, _| !deleted.contains(path));
-        let found = lock(known).findings(&containers);
+        lock(cache).mounted.retain(|path, _| !deleted.contains(path));
+        let found = lock(cache).findings(&containers);
         storage.stale_uses.send_replace(found.into_iter().chain(changed.iter().cloned()).take(MAX_REPORTED).collect());
     }
 }

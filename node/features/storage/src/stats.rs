@@ -48,7 +48,7 @@ struct Claim {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct CachedUsage {
     /// Held while its file system is asked.
     asking: Arc<tokio::sync::Mutex<()>>,
     /// When its folder was walked, with the bytes and the entries.
@@ -58,27 +58,27 @@ struct Known {
 /// What scrapes share.
 #[derive(Debug, Default)]
 pub(crate) struct Measured {
-    claims: Mutex<BTreeMap<Claim, Known>>,
+    claims: Mutex<BTreeMap<Claim, CachedUsage>>,
     walking: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Measured {
-    fn claims(&self) -> MutexGuard<'_, BTreeMap<Claim, Known>> {
+    fn claims(&self) -> MutexGuard<'_, BTreeMap<Claim, CachedUsage>> {
         // No change of the map can be left half done.
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn text(self: &Arc<Self>, claims: Vec<Claim>) -> String {
         {
-            let mut known = self.claims();
-            known.retain(|claim, _| claims.contains(claim));
-            claims.iter().for_each(|claim| _ = known.entry(claim.clone()).or_default());
+            let mut cached = self.claims();
+            cached.retain(|claim, _| claims.contains(claim));
+            claims.iter().for_each(|claim| _ = cached.entry(claim.clone()).or_default());
         }
         let (disks, ()) = tokio::join!(join_all(claims.iter().map(|claim| self.disk_of(claim))), self.walk());
         let mut rows = Vec::new();
         for (claim, mut numbers) in claims.iter().zip(disks).filter_map(|(claim, disk)| Some((claim, disk?))) {
             if !claim.is_file_system {
-                let walked = self.claims().get(claim).and_then(|known| known.walked);
+                let walked = self.claims().get(claim).and_then(|cached| cached.walked);
                 (numbers[4], numbers[5]) = walked.map(|(_, bytes, entries)| (bytes, entries)).unzip();
             }
             rows.push((&claim.key, numbers));
@@ -110,11 +110,11 @@ impl Measured {
     /// Walks the folders that are due, unless that is under way.
     async fn walk(self: &Arc<Self>) {
         let Ok(turn) = self.walking.clone().try_lock_owned() else { return };
-        let is_due = |known: &Known| known.walked.is_none_or(|(at, ..)| at.elapsed() > WALK_INTERVAL);
+        let is_due = |cached: &CachedUsage| cached.walked.is_none_or(|(at, ..)| at.elapsed() > WALK_INTERVAL);
         let due: Vec<Claim> = self
             .claims()
             .iter()
-            .filter(|(claim, known)| !claim.is_file_system && is_due(known))
+            .filter(|(claim, cached)| !claim.is_file_system && is_due(cached))
             .map(|it| it.0.clone())
             .collect();
         let this = Arc::clone(self);

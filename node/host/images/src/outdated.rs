@@ -61,14 +61,14 @@ struct Latest {
     ids: BTreeSet<String>,
 }
 
-/// What is known of a container's image.
-struct Known {
+/// A container's image, as far as it could be resolved.
+struct ResolvedImage {
     image: Option<Image>,
     /// Otherwise that is only what its node has under the name now.
     is_sure: bool,
 }
 
-impl Known {
+impl ResolvedImage {
     fn compare(&self, container: &Started, latest: &Latest) -> Result<Freshness, String> {
         let is_same = |image: &Image| latest.program.as_ref().is_none_or(|program| *program == image.program);
         match &self.image {
@@ -88,7 +88,7 @@ impl Images {
     pub fn compare(self: Arc<Self>, containers: Vec<Started>) -> BoxFuture<'static, Result<Vec<Comparison>>> {
         Box::pin(async move {
             let (view, deadline) = (self.need_view().await?, Instant::now() + TIMEOUT);
-            let mut questions: BTreeMap<Question, Vec<(&Started, Known)>> = BTreeMap::new();
+            let mut questions: BTreeMap<Question, Vec<(&Started, ResolvedImage)>> = BTreeMap::new();
             let mut all = Vec::new();
             for container in &containers {
                 // A container that has started has a valid name.
@@ -97,8 +97,9 @@ impl Images {
                 let bonds = Bonds { owner: image_owner(&container.slot), ..Bonds::default() };
                 let is_namespaces = view.means_own(namespace, &written, &bonds);
                 let name = if is_namespaces { full_name(namespace, &written) } else { written };
-                let known = self.known(&view, container, &name);
-                let is_own = known.image.as_ref().is_some_and(|image| image.is_own) || tag_of(&view, &name).is_some();
+                let resolved = self.known(&view, container, &name);
+                let is_own =
+                    resolved.image.as_ref().is_some_and(|image| image.is_own) || tag_of(&view, &name).is_some();
                 let plain = |state| Comparison { user: container.user.clone(), state, digest: None, reason: None };
                 if reference.digest.is_some() {
                     all.push(plain(Freshness::Pinned));
@@ -106,7 +107,7 @@ impl Images {
                     all.push(plain(Freshness::Built));
                 } else {
                     let question = (name, container.architecture.as_str(), container.pull_secrets.as_slice());
-                    questions.entry(question).or_default().push((container, known));
+                    questions.entry(question).or_default().push((container, resolved));
                 }
             }
             let mut asking: Vec<BoxFuture<'_, Vec<Comparison>>> = Vec::new();
@@ -120,7 +121,7 @@ impl Images {
         })
     }
 
-    fn known(&self, view: &View, container: &Started, name: &str) -> Known {
+    fn known(&self, view: &View, container: &Started, name: &str) -> ResolvedImage {
         let owner = image_owner(&container.slot);
         let pins = view.pins().chain(view.pins_of_absent()).filter(|pin| {
             Some(&pin.owner) == owner.as_ref() && pin.name == name && pin.architecture == container.architecture
@@ -135,11 +136,11 @@ impl Images {
             (pinned, listed) => pinned.or(listed),
         };
         if image.is_some() {
-            return Known { image, is_sure: true };
+            return ResolvedImage { image, is_sure: true };
         }
         let of_node =
             view.peers.values().filter(|peer| peer.name == container.node).flat_map(|peer| &peer.report.named);
-        Known {
+        ResolvedImage {
             image: of_node.filter(|named| named.name == name).map(|named| named.image.clone()).next(),
             is_sure: false,
         }
@@ -149,7 +150,7 @@ impl Images {
         self: &Arc<Self>,
         view: &Arc<View>,
         question: &Question<'_>,
-        users: &[(&Started, Known)],
+        users: &[(&Started, ResolvedImage)],
         deadline: Instant,
     ) -> Vec<Comparison> {
         let roots =
@@ -158,7 +159,7 @@ impl Images {
             Ok(latest) => latest.map_err(|error| error.to_string()),
             Err(_) => Err(format!("its registry has not answered within {} s", TIMEOUT.as_secs())),
         };
-        let compare = |(container, known): &(&Started, Known)| {
+        let compare = |(container, known): &(&Started, ResolvedImage)| {
             let state = latest.as_ref().map_err(String::clone).and_then(|latest| known.compare(container, latest));
             Comparison {
                 user: container.user.clone(),

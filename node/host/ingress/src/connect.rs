@@ -130,17 +130,17 @@ impl<R: AsyncRead + Unpin> AsyncRead for AbruptEnd<R> {
 }
 
 /// The addresses of each host and port, with when they were found.
-type Known = BTreeMap<(Arc<str>, u16), (Instant, Vec<SocketAddrV4>)>;
+type DnsCache = BTreeMap<(Arc<str>, u16), (Instant, Vec<SocketAddrV4>)>;
 
 /// The addresses of ExternalNames, from this machine's resolver.
 #[derive(Debug, Default)]
-pub(crate) struct Names(Mutex<Known>);
+pub(crate) struct Names(Mutex<DnsCache>);
 
 impl Names {
     /// Those IPv4 addresses of a host that an Ingress may reach; perhaps none.
     pub(crate) async fn resolve(&self, place: &(Arc<str>, u16)) -> io::Result<Vec<SocketAddrV4>> {
-        let known = self.known().get(place).cloned();
-        if let Some((_, addresses)) = known.filter(|(since, _)| since.elapsed() < NAME_LIFETIME) {
+        let cache = self.known().get(place).cloned();
+        if let Some((_, addresses)) = cache.filter(|(since, _)| since.elapsed() < NAME_LIFETIME) {
             return Ok(addresses);
         }
         let (host, port) = place.clone();
@@ -151,15 +151,15 @@ impl Names {
             _ => None,
         });
         let addresses: Vec<SocketAddrV4> = allowed.collect();
-        let mut known = self.known();
-        if known.len() >= MAX_NAMES {
-            known.clear();
+        let mut cache = self.known();
+        if cache.len() >= MAX_NAMES {
+            cache.clear();
         }
-        known.insert(place.clone(), (Instant::now(), addresses.clone()));
+        cache.insert(place.clone(), (Instant::now(), addresses.clone()));
         Ok(addresses)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, DnsCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -61,7 +61,7 @@ pub struct LogRequest {
 }
 
 /// An object with its stored fields and their authors.
-pub type Known = (Arc<Rendered>, Authored);
+pub type AuthoredObject = (Arc<Rendered>, Authored);
 
 /// A custom object as it is shown, and as it is stored.
 pub type Custom = (Arc<Rendered>, Stored);
@@ -102,7 +102,7 @@ pub trait Backend: LogSource + UsageSource {
     fn get(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Arc<Rendered>>, Stopped>>;
 
     /// One object with its stored fields and their authors; derived objects have none.
-    fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>>;
+    fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<AuthoredObject>, Stopped>>;
 
     /// One custom object. What is stored is ahead of what is shown while values are on their way or unsettled.
     fn custom(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Custom>, Stopped>>;

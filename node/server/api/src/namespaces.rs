@@ -16,7 +16,7 @@ use crate::state::ApiState;
 const ANSWERS_LIMIT: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(crate) struct Known(Mutex<Answers>);
+pub(crate) struct NamespaceCache(Mutex<Answers>);
 
 #[derive(Debug, Default)]
 struct Answers {
@@ -25,9 +25,9 @@ struct Answers {
     lacking: BTreeSet<(&'static str, Arc<str>)>,
 }
 
-impl Known {
+impl NamespaceCache {
     async fn now(api: &ApiState) -> Result<Arc<Self>, Stopped> {
-        api.namespaces.current_or(async { Ok(Known::default()) }).await
+        api.namespaces.current_or(async { Ok(NamespaceCache::default()) }).await
     }
 
     fn lock(&self) -> MutexGuard<'_, Answers> {
@@ -40,12 +40,12 @@ pub(crate) fn matters(object: &ApiRef) -> bool {
 }
 
 pub(crate) async fn get(api: &ApiState, name: &Arc<str>) -> Result<Option<Arc<Rendered>>, Stopped> {
-    let known = Known::now(api).await?;
-    if let Some(namespace) = known.lock().namespaces.get(name) {
+    let cache = NamespaceCache::now(api).await?;
+    if let Some(namespace) = cache.lock().namespaces.get(name) {
         return Ok(Some(namespace.clone()));
     }
     let found = api.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.clone() }).await?;
-    let mut answers = known.lock();
+    let mut answers = cache.lock();
     if answers.namespaces.len() < ANSWERS_LIMIT {
         answers.namespaces.extend(found.clone().map(|namespace| (name.clone(), namespace)));
     }
@@ -61,13 +61,13 @@ pub(crate) async fn limit_ranges(api: &ApiState, namespace: &Arc<str>) -> Result
 }
 
 async fn list(api: &ApiState, resource: &Resource, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
-    let known = Known::now(api).await?;
+    let cache = NamespaceCache::now(api).await?;
     let place = (resource.stored_kind, namespace.clone());
-    if known.lock().lacking.contains(&place) {
+    if cache.lock().lacking.contains(&place) {
         return Ok(Vec::new());
     }
     let all = api.backend.list(resource.kind(), Some(namespace.clone())).await?;
-    let mut answers = known.lock();
+    let mut answers = cache.lock();
     if all.is_empty() && answers.lacking.len() < ANSWERS_LIMIT {
         answers.lacking.insert(place);
     }

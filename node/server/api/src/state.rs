@@ -118,7 +118,7 @@ pub struct ApiState {
     pub(super) quota_turns: QuotaLocks,
     pub(super) extensions: Cache<Configured>,
     pub(super) verdicts: Cache<Verdicts>,
-    pub(super) namespaces: Cache<namespaces::Known>,
+    pub(super) namespaces: Cache<namespaces::NamespaceCache>,
     pub(super) texts: Arc<Texts>,
     pub(super) discovered: Discovered,
     pub(super) definitions: Cache<Definitions>,

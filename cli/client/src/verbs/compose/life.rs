@@ -1,6 +1,6 @@
 //! `stop`, `start`, `restart`, `kill`, `rm` and `down`: the verbs that end or bring back what `up` has made.
 
-use skein_compose::plan::{self, Along, DockerContainer, Here, Known, Step};
+use skein_compose::plan::{self, Along, DockerContainer, Here, ServiceSource, Step};
 use skein_compose::progress::{self, Stage};
 use skein_compose::{Cluster, Options, Record};
 
@@ -61,17 +61,17 @@ impl Typed<'_> {
         let has_files =
             (options.name.is_none() || !options.files.is_empty()) && skein_compose::folder(&options, &Disk).is_some();
         let loaded = has_files.then(|| skein_compose::load(&options, &Disk));
-        let known = match &loaded {
-            None => Known::Name,
-            Some(Ok(project)) => Known::Files(project),
+        let source = match &loaded {
+            None => ServiceSource::Name,
+            Some(Ok(project)) => ServiceSource::Files(project),
             Some(Err(problems)) => {
                 // A wrong name is told below, with what the cluster has.
                 let first = problems.first().filter(|_| named.is_empty());
                 first.into_iter().for_each(|why| warn(format!("the profiles are those of the last up, since: {why}")));
-                Known::Profiles(&options.profiles)
+                ServiceSource::Profiles(&options.profiles)
             }
         };
-        Ok(plan::select(&self.cluster, known, named, along)?)
+        Ok(plan::select(&self.cluster, source, named, along)?)
     }
 
     /// Says which of these services run with files that have been edited since.
@@ -111,7 +111,7 @@ impl Typed<'_> {
     /// Stops the services of all profiles.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only migrate needs it"))]
     pub(super) async fn stop_all(&mut self) -> Result<(), Failure> {
-        let services = plan::select(&self.cluster, Known::Name, &[], Along::Nothing)?;
+        let services = plan::select(&self.cluster, ServiceSource::Name, &[], Along::Nothing)?;
         if services.is_empty() { Ok(()) } else { self.stop_services(&services, None).await }
     }
 

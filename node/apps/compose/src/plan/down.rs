@@ -11,7 +11,7 @@
 
 use std::path::Path;
 
-use super::{Along, Known, Step, is_finished, is_stopped, remove, select};
+use super::{Along, ServiceSource, Step, is_finished, is_stopped, remove, select};
 use crate::cluster::{Cluster, Record};
 use crate::files::Files;
 use crate::json::Json as _;
@@ -212,7 +212,8 @@ fn choose<'a>(
     notes: &mut Vec<String>,
 ) -> Result<Vec<&'a Workload<'a>>, Problem> {
     let files = scope.files().filter(|project| request.services.iter().all(|name| project.has(name)));
-    let mut services = select(cluster, files.map_or(Known::Name, Known::Files), &request.services, Along::Nothing)?;
+    let mut services =
+        select(cluster, files.map_or(ServiceSource::Name, ServiceSource::Files), &request.services, Along::Nothing)?;
     let all = || observed.workloads.iter().flat_map(|workload| workload.services.iter().cloned());
     if let Some(project) = files {
         let orphans = Vec::from_iter(all().filter(|name| !project.has(name)));

@@ -10,9 +10,9 @@ use crate::json::Json as _;
 use crate::problem::Problem;
 use crate::project::Project;
 
-/// What tells a verb which services the project has.
+/// The source of a project's list of services.
 #[derive(Debug, Clone, Copy)]
-pub enum Known<'a> {
+pub enum ServiceSource<'a> {
     /// Its files, with the profiles of the named services active.
     Files(&'a Project),
     /// Only its name was given.
@@ -36,18 +36,23 @@ pub enum Along {
 ///
 /// # Errors
 /// When neither the files nor the cluster have a named service.
-pub fn select(cluster: &Cluster, known: Known, named: &[String], along: Along) -> Result<Vec<String>, Problem> {
+pub fn select(
+    cluster: &Cluster,
+    source: ServiceSource,
+    named: &[String],
+    along: Along,
+) -> Result<Vec<String>, Problem> {
     let existing = BTreeSet::from_iter(cluster.workloads().flat_map(|one| summary_of(one).services));
-    let mut open = match known {
-        Known::Files(project) if named.is_empty() => project.services(),
-        Known::Files(_) => named.to_vec(),
-        Known::Profiles(active) if named.is_empty() => {
+    let mut open = match source {
+        ServiceSource::Files(project) if named.is_empty() => project.services(),
+        ServiceSource::Files(_) => named.to_vec(),
+        ServiceSource::Profiles(active) if named.is_empty() => {
             cluster.workloads().filter(|one| is_active(one, active)).flat_map(|one| summary_of(one).services).collect()
         }
         _ if named.is_empty() => existing.iter().cloned().collect(),
         _ => cluster.named(named).map(|_| named.to_vec())?,
     };
-    let edges = edges(cluster, known);
+    let edges = edges(cluster, source);
     let mut chosen = BTreeSet::new();
     while let Some(service) = open.pop() {
         if chosen.insert(service.clone()) && !named.is_empty() {
@@ -76,9 +81,9 @@ struct Edge {
     follows: bool,
 }
 
-fn edges(cluster: &Cluster, known: Known) -> Vec<Edge> {
+fn edges(cluster: &Cluster, source: ServiceSource) -> Vec<Edge> {
     let mut edges = Vec::new();
-    if let Known::Files(project) = known {
+    if let ServiceSource::Files(project) = source {
         for (service, model) in project.model["services"].entries() {
             let edge = |(needs, how): (&String, &Value)| Edge {
                 service: service.clone(),

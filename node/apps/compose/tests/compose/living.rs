@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skein_compose::plan::{self, Along, DownRequest, Here, Known, Step};
+use skein_compose::plan::{self, Along, DownRequest, Here, ServiceSource, Step};
 use skein_compose::{Pulled, kept, progress};
 use skein_values::compose::{Hold, Version};
 
@@ -54,14 +54,14 @@ fn a_verb_means_the_services_of_active_profiles_and_those_that_docker_takes_alon
     let (folder, world) = with_tools();
     let project = folder.load().unwrap();
     let select = |known, named: &[&str], along| plan::select(&world.cluster(), known, &names(named), along).unwrap();
-    for known in [Known::Files(&project), Known::Profiles(&[])] {
+    for known in [ServiceSource::Files(&project), ServiceSource::Profiles(&[])] {
         assert_eq!(select(known, &[], Along::Followers), ["app", "db"]);
         assert_eq!(select(known, &["db"], Along::Followers), ["app", "db"]);
         assert_eq!(select(known, &["app"], Along::Followers), ["app"]);
         assert_eq!(select(known, &["app"], Along::Dependencies), ["app", "db"]);
         assert_eq!(select(known, &["db"], Along::Nothing), ["db"]);
     }
-    assert_eq!(select(Known::Name, &[], Along::Nothing), ["app", "db", "restore"]);
+    assert_eq!(select(ServiceSource::Name, &[], Along::Nothing), ["app", "db", "restore"]);
 }
 
 #[test]

@@ -56,10 +56,10 @@ pub struct Image {
 /// The images that a node pulled, least recently used first. The list survives restarts; the times of use do not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Pulled(Vec<Known>);
+pub struct Pulled(Vec<ImageRecord>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Known {
+struct ImageRecord {
     id: String,
     names: BTreeSet<String>,
     #[serde(skip)]
@@ -70,7 +70,7 @@ impl Pulled {
     /// An image was pulled under a name.
     pub fn pulled(&mut self, now: Instant, id: &str, name: &str) {
         if !self.used(now, id) {
-            self.0.push(Known { id: id.to_owned(), names: BTreeSet::new(), used: Some(now) });
+            self.0.push(ImageRecord { id: id.to_owned(), names: BTreeSet::new(), used: Some(now) });
             let surplus = self.0.len().saturating_sub(IMAGES_LIMIT);
             self.0.drain(..surplus);
         }
@@ -83,7 +83,7 @@ impl Pulled {
     pub fn used(&mut self, now: Instant, id: &str) -> bool {
         let Some(at) = self.0.iter().position(|known| known.id == id) else { return false };
         let known = self.0.remove(at);
-        self.0.push(Known { used: Some(now), ..known });
+        self.0.push(ImageRecord { used: Some(now), ..known });
         true
     }
 
@@ -97,10 +97,10 @@ impl Pulled {
 
     /// The removable images, in removal order. Images that a user has tagged stay.
     pub fn idle<'a>(&'a self, now: Instant, images: &'a [Image]) -> impl Iterator<Item = &'a Image> {
-        let is_idle = move |known: &&Known| known.used.is_none_or(|used| now.since(used) >= IDLE_AFTER);
-        self.0.iter().filter(is_idle).filter_map(move |known| {
-            let image = images.iter().find(|image| image.id == known.id && !image.is_in_use)?;
-            image.names.iter().all(|name| known.names.contains(familiar(name))).then_some(image)
+        let is_idle = move |record: &&ImageRecord| record.used.is_none_or(|used| now.since(used) >= IDLE_AFTER);
+        self.0.iter().filter(is_idle).filter_map(move |record| {
+            let image = images.iter().find(|image| image.id == record.id && !image.is_in_use)?;
+            image.names.iter().all(|name| record.names.contains(familiar(name))).then_some(image)
         })
     }
 }

@@ -29,9 +29,9 @@ struct Seen {
 
 /// By path, the folders that all containers are known to have.
 #[derive(Default)]
-pub(super) struct Known(BTreeMap<String, Seen>);
+pub(super) struct MountedFolders(BTreeMap<String, Seen>);
 
-impl Known {
+impl MountedFolders {
     /// Acts on a round of looks. After an error it acts on the next round alike.
     pub(super) async fn update(&mut self, storage: &Storage, sightings: Vec<Sighting>) -> Result<(), String> {
         let suspects: Vec<Suspect> = sightings.iter().filter_map(|sighting| self.suspect(sighting)).collect();

@@ -36,10 +36,10 @@ pub struct Scaled {
 
 /// The leader's autoscaler state. A new leader does not scale down for a while.
 #[derive(Debug, Default)]
-pub(in crate::controllers) struct Scalers(BTreeMap<ObjectKey, Known>);
+pub(in crate::controllers) struct Scalers(BTreeMap<ObjectKey, AutoscalerState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct AutoscalerState {
     past: ScalingHistory,
     /// The last scale time in milliseconds since the Unix epoch; 0 if never under this leader.
     scaled_ms: u64,
@@ -78,14 +78,14 @@ fn one(
     store: &Store,
     object: &ObjectState,
     uses: &BTreeMap<String, Uses>,
-    known: &mut Known,
+    state: &mut AutoscalerState,
     scaled: &mut Scaled,
 ) -> Value {
     let (key, scaler, now_ms) = (object.key(), Autoscaler::of(object), view.now.wall_ms);
     let Some(workload) = target(view, key, &scaler) else {
         let (kind, name) = &scaler.target;
         let message = format!("unable to get the target's current scale: there is no {kind} {name} that can be scaled");
-        warn_once(view, key, known, "FailedGetScale", &message, scaled);
+        warn_once(view, key, state, "FailedGetScale", &message, scaled);
         let condition =
             json!({"type": "AbleToScale", "status": "False", "reason": "FailedGetScale", "message": message});
         return json!({"currentReplicas": 0, "desiredReplicas": 0, "conditions": [condition]});
@@ -97,25 +97,32 @@ fn one(
     };
     let pods: Vec<Pod<'_>> = pods(workload).filter_map(pod).collect();
     let replicas = workload.spec.pods();
-    let decision = decide(&scaler, replicas, &pods, now_ms, &mut known.past);
+    let decision = decide(&scaler, replicas, &pods, now_ms, &mut state.past);
     match &decision.lacks {
-        Some((reason, message)) => warn_once(view, key, known, reason, message, scaled),
-        None => known.past.complaint.clear(),
+        Some((reason, message)) => warn_once(view, key, state, reason, message, scaled),
+        None => state.past.complaint.clear(),
     }
     if decision.replicas != replicas {
-        known.past.scaled(replicas, decision.replicas, now_ms);
-        known.scaled_ms = now_ms;
+        state.past.scaled(replicas, decision.replicas, now_ms);
+        state.scaled_ms = now_ms;
         scaled.edits.push((workload.key.clone(), Edit::set("spec.replicas", Scalar::Int(decision.replicas.into()))));
         let message = format!("New size: {}; reason: {}", decision.replicas, decision.why);
         scaled.events.push(event(view, key, false, "SuccessfulRescale", message));
     }
-    decision.status(replicas, known.scaled_ms)
+    decision.status(replicas, state.scaled_ms)
 }
 
 /// Emits a warning about a failing autoscaler once.
-fn warn_once(view: &View, key: &ObjectKey, known: &mut Known, reason: &str, message: &str, scaled: &mut Scaled) {
-    if known.past.complaint != message {
-        message.clone_into(&mut known.past.complaint);
+fn warn_once(
+    view: &View,
+    key: &ObjectKey,
+    state: &mut AutoscalerState,
+    reason: &str,
+    message: &str,
+    scaled: &mut Scaled,
+) {
+    if state.past.complaint != message {
+        message.clone_into(&mut state.past.complaint);
         scaled.events.push(event(view, key, true, reason, message.to_owned()));
     }
 }
