@@ -2,23 +2,23 @@
 
 mod address;
 mod architecture;
+mod config_ps;
 mod confined;
 mod content_ids;
+mod cp_top_kill;
 mod docker;
 #[cfg(target_os = "linux")]
 mod edits;
 mod holder;
 mod homecoming;
 mod images;
-mod inside;
-mod life;
 mod lists;
 mod logs;
-mod look;
 #[cfg(target_os = "linux")]
 mod migrate;
 mod neighbours;
 mod session;
+mod start_stop;
 mod steps;
 mod stock;
 mod up;
@@ -35,7 +35,7 @@ use serde_json::Value;
 use skein_compose::plan::{self, Along, ServiceSource};
 use skein_compose::{Cluster, Entry, Files, MAX_FILE_BYTES, Options, Problem, Project};
 
-use self::life::Typed;
+use self::start_stop::Typed;
 use self::up::ProgressMode;
 use crate::args::compose::{ComposeFlags, ComposeVerb, Ending, UpFlags};
 use crate::client::{Client, ClientError};
@@ -80,7 +80,9 @@ pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) ->
         _ => ProgressMode::Lines,
     };
     match flags.verb {
-        ComposeVerb::Config(flags) => Box::pin(look::config(client.ok(), &load(&options, &flags.named)?, &flags)).await,
+        ComposeVerb::Config(flags) => {
+            Box::pin(config_ps::config(client.ok(), &load(&options, &flags.named)?, &flags)).await
+        }
         ComposeVerb::Up(flags) => Box::pin(up::up(&client?, &options, &flags, progress)).await,
         #[cfg(not(target_os = "linux"))]
         ComposeVerb::Migrate(_) => Err(crate::local_node::needed("skein compose migrate")),
@@ -123,17 +125,17 @@ async fn without_files(
     match verb {
         ComposeVerb::Ps(flags) => {
             typed.warn_of_edits(&flags.named).await;
-            look::ps(client, &typed.cluster, &flags).await
+            config_ps::ps(client, &typed.cluster, &flags).await
         }
         ComposeVerb::Logs(flags) => Box::pin(logs::logs(client, &mut typed.cluster, &flags)).await,
         ComposeVerb::Exec(flags) => {
             typed.warn_of_edits(&flags.invocation.words[..1]).await;
             Box::pin(session::exec(client, &typed.cluster, &flags)).await
         }
-        ComposeVerb::Cp(flags) => Box::pin(inside::cp(client, &typed.cluster, &flags, progress)).await,
+        ComposeVerb::Cp(flags) => Box::pin(cp_top_kill::cp(client, &typed.cluster, &flags, progress)).await,
         ComposeVerb::Top { format, services } => {
             let services = plan::select(&typed.cluster, ServiceSource::Name, &services, Along::Nothing)?;
-            Box::pin(inside::top(client, &typed.cluster, &services, format)).await
+            Box::pin(cp_top_kill::top(client, &typed.cluster, &services, format)).await
         }
         ComposeVerb::Images { how, services } => lists::images(&typed.cluster, &services, &how),
         ComposeVerb::Port(flags) => lists::port(&typed.cluster, &flags),

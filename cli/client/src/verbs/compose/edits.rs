@@ -18,8 +18,8 @@ use skein_compose::{Cluster, Original, OriginalKind};
 use skein_folders::baseline::{self, Baseline, Edit, Stamp};
 use skein_values::volumes::SINGLE_FILE;
 
+use super::cp_top_kill::Engine;
 use super::holder::{Holder, interruptible};
-use super::inside::Engine;
 use super::{note, steps, up, warn};
 use crate::client::Client;
 use crate::failure::Failure;

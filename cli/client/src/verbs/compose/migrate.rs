@@ -25,9 +25,9 @@ use skein_values::volumes::{ConvertRequest, FillRequest};
 use self::address::Offer;
 pub(super) use self::machine::warn_of_changed_originals;
 use super::address::Stored;
-use super::life::Typed;
+use super::start_stop::Typed;
 use super::up::{self, ProgressMode};
-use super::{Disk, docker, load, look, note, read, refusal, steps, verdict, warn};
+use super::{Disk, config_ps, docker, load, note, read, refusal, steps, verdict, warn};
 use crate::args::compose::{Deploying, Ending};
 use crate::args::migrate::MigrateFlags;
 use crate::client::Client;
@@ -322,7 +322,7 @@ impl Mover<'_> {
         let settled = verdict::settled(self.client, &self.project.name, VERDICT_TIMEOUT);
         let cluster = crate::progress::during("waiting for the second copies", settled).await?;
         verdict::print(&cluster, &self.project.name, here)?;
-        look::warn_of_troubles(self.client, &cluster).await?;
+        config_ps::warn_of_troubles(self.client, &cluster).await?;
         if !cluster.originals().is_empty() {
             note(
                 "The originals stay, and get nothing that services write. Your edits of them arrive with up or restart.",

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::steps::{self, ASK_EVERY};
 use super::up::{self, INTERRUPTED, ProgressMode, STANDSTILL_LIMIT};
-use super::{inside, note, read};
+use super::{cp_top_kill, note, read};
 use crate::args::compose::{ExecFlags, Invocation, RunFlags};
 use crate::client::{Client, encode};
 use crate::failure::{FAILED, Failure};
@@ -45,7 +45,7 @@ pub(super) async fn exec(client: &Client, cluster: &Cluster, flags: &ExecFlags) 
             Failure::usage("exec needs a command").next(format!("for a shell: skein compose exec {service} sh"))
         );
     }
-    let mut path = inside::exec_path(cluster, &inside::nth(cluster, service, flags.index)?, words);
+    let mut path = cp_top_kill::exec_path(cluster, &cp_top_kill::nth(cluster, service, flags.index)?, words);
     path.extend(variables(invocation).iter().map(|(name, value)| format!("&env={}%3D{}", encode(name), encode(value))));
     path.extend(invocation.user.iter().map(|user| format!("&user={}", encode(user))));
     path.extend(invocation.workdir.iter().map(|folder| format!("&workdir={}", encode(folder))));

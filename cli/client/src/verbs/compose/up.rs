@@ -13,7 +13,7 @@ use skein_status::Status;
 use tokio::time::{Instant, sleep};
 
 use super::steps::{self, ASK_EVERY};
-use super::{Disk, address, content_ids, docker, images, logs, look, note, read, refresh, refusal, verdict, warn};
+use super::{Disk, address, config_ps, content_ids, docker, images, logs, note, read, refresh, refusal, verdict, warn};
 use crate::args::compose::{Deploying, LogsFlags, UpFlags};
 use crate::client::{Client, ClientError};
 use crate::failure::Failure;
@@ -86,7 +86,7 @@ pub(super) async fn up(
         wait(client, &mut cluster, &planned.services, flags.wait, limit, shown).await?;
         cluster = verdict::settled(client, &project.name, verdict::UP_TIMEOUT).await?;
         verdict::print(&cluster, &project.name, &answering(&cluster, &status))?;
-        look::warn_of_troubles(client, &cluster).await?;
+        config_ps::warn_of_troubles(client, &cluster).await?;
         if aborts {
             let (named, mut seen) = (Vec::from_iter(project.select(&flags.creating.services, false)), cluster.clone());
             let shown = Box::pin(logs::logs(client, &mut cluster, &following));

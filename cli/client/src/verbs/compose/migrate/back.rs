@@ -20,7 +20,7 @@ use skein_values::time::rfc3339;
 use skein_values::volumes::room_for;
 
 use super::super::images::docker;
-use super::super::life::Typed;
+use super::super::start_stop::Typed;
 use super::super::up::{self, ProgressMode, STANDSTILL_LIMIT};
 use super::super::{Disk, load, note, read, steps, warn};
 use super::{Running, handover, machine, own_files};

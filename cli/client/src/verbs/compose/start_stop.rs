@@ -5,7 +5,7 @@ use skein_compose::progress::{self, Stage};
 use skein_compose::{Cluster, Options, Record};
 
 use super::up::{self, ProgressMode};
-use super::{Disk, docker, images, inside, load, logs, note, refusal, steps, warn};
+use super::{Disk, cp_top_kill, docker, images, load, logs, note, refusal, steps, warn};
 use crate::args::compose::{DownFlags, Ending, KillFlags, RmFlags};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -159,7 +159,7 @@ impl Typed<'_> {
         }
         let services = self.select(&flags.services, Along::Nothing)?;
         self.warn_of_edits(&services).await;
-        inside::signal(self.client, &self.cluster, &services, &flags.signal).await
+        cp_top_kill::signal(self.client, &self.cluster, &services, &flags.signal).await
     }
 
     pub(super) async fn rm(&mut self, flags: &RmFlags) -> Result<(), Failure> {
