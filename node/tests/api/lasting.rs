@@ -109,7 +109,7 @@ async fn a_removal_ends_watches_logs_and_sessions_at_once() {
         assert!(lines.ended().await < Duration::from_secs(2));
     }
     let (_, _, status) = tokio::time::timeout(Duration::from_secs(2), hear(&mut session)).await.unwrap();
-    assert!(status["message"].as_str().unwrap().contains("counts no more"), "{status}");
+    assert!(status["message"].as_str().unwrap().contains("no longer valid"), "{status}");
 }
 
 #[tokio::test]

@@ -80,7 +80,7 @@ impl<'a> Relay<'a> {
     }
 }
 
-/// Resolves when the caller's credential counts no more or the daemon stops, and holds the permit until then.
+/// Resolves when the caller's credential is no longer valid or the daemon stops, and holds the permit until then.
 fn until_over(api: Arc<ApiState>, call: &Call, permit: OwnedSemaphorePermit) -> BoxFuture<'static, ()> {
     let credential = call.credential.clone();
     async move {

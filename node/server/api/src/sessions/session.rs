@@ -24,8 +24,7 @@ const OPEN_WAIT: Duration = Duration::from_secs(20);
 /// How long a client may take to close its side after receiving the final status.
 const LINGER: Duration = Duration::from_secs(5);
 /// The message for a client whose session ends before its process.
-const STOPPED: &str =
-    "this peer is stopping, or what you showed of yourself counts no more; ask again, or another peer";
+const STOPPED: &str = "this peer is stopping, or your credential is no longer valid; try again, or use another peer";
 /// The interval of idle checks.
 const IDLE_EVERY: Duration = Duration::from_secs(60);
 
