@@ -27,8 +27,6 @@ jobs:
       - name: Format
         run: cargo fmt --all --check
       - name: Clippy
-        run: |
-          cargo clippy --locked --workspace --all-targets -- -D warnings
-          cargo clippy --locked --workspace --test '*' -- -D warnings
+        run: cargo lint --locked -- -D warnings
       - name: Test
         run: cargo test --locked --no-fail-fast

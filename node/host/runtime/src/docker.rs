@@ -332,7 +332,7 @@ impl DockerEngine {
         let exec = docker.create_exec(engine_id, options).await.map_err(to_message)?;
         let mut output = Vec::new();
         if let StartExecResults::Attached { output: mut stream, .. } =
-            docker.start_exec(&exec.id, None::<StartExecOptions>).await.map_err(to_message)?
+            docker.start_exec(&exec.id, Some(StartExecOptions::default())).await.map_err(to_message)?
         {
             while let Some(piece) = stream.next().await {
                 let piece = piece.map_err(to_message)?.into_bytes();

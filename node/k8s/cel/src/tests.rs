@@ -118,7 +118,11 @@ fn nesting_never_overflows_the_stack() {
         [("(", ")"), ("[", "]"), ("{1:", "}"), ("int(", ")"), ("", "+1"), ("true?1:", ""), ("[1].map(x,", ")")];
     for (open, close) in shapes {
         let nested = |depth: usize| format!("({}1{})!=null", open.repeat(depth), close.repeat(depth));
-        let deepest = (1..=usize::from(MAX_DEPTH)).rev().map(nested).find(|rule| refusal(rule).is_none()).unwrap();
+        let deepest = (1..=usize::from(MAX_DEPTH))
+            .rev()
+            .map(nested)
+            .find(|rule| refusal(rule).is_none())
+            .expect("some depth is accepted");
         assert_eq!(judged(&deepest, &Json::Null, &Json::Null), Ok(true), "{deepest}");
         let longest = nested((MAX_EXPRESSION_BYTES - nested(0).len()) / (open.len() + close.len()));
         assert!(refusal(&longest).is_some(), "{open}1{close}");

@@ -281,7 +281,7 @@ fn write_listed(
     let render = |bytes: &mut Vec<u8>| render_listed(resource, form, object, columns, bytes);
     match (resource, form) {
         (ServedResource::BuiltIn(resource), Form::Object) => {
-            texts.write(resource, object, Instant::now(), bytes, render)
+            texts.write(resource, object, Instant::now(), bytes, render);
         }
         // A table shows ages, and a custom object is shown by its definition and its webhook as they are now.
         _ => render(bytes),

@@ -163,7 +163,7 @@ const BROKEN: &[SetUp] = &[
     ("A selector has a typing error", |inputs| select(inputs, json!({"app": "wbe"}))),
     ("A Service has no selector", |inputs| select(inputs, Value::Null)),
     ("A `targetPort` names no port", |inputs| {
-        object(inputs, "Service")["spec"]["ports"][0]["targetPort"] = json!("www")
+        object(inputs, "Service")["spec"]["ports"][0]["targetPort"] = json!("www");
     }),
     ("The program listens on another port", |inputs| dead_end(inputs, None)),
     ("A NetworkPolicy admits only pods", |inputs| dead_end(inputs, Some("own".into()))),

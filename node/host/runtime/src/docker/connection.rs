@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
-use hyper::header::HeaderValue;
-use hyper::{HeaderMap, Request, Uri};
+use hyper::{HeaderMap, Request};
 
 use super::api::{Api, InfoCache};
 use super::podman::Podman;
@@ -93,8 +92,6 @@ impl Connection {
         if podman.is_none() {
             self.info.forget_answer();
         }
-        let version = format!("/v{}", docker.client_version());
-        let docker = docker.with_request_modifier(move |request| mend(request, &version));
         Ok(Api { docker, address: self.address.clone(), podman, info: self.info.clone() })
     }
 
@@ -123,31 +120,6 @@ fn common_version(theirs: (usize, usize)) -> ClientVersion {
     ClientVersion { major_version, minor_version }
 }
 
-/// Puts into a request what bollard leaves out: the version of the API, which it drops from the path, and the URL-safe
-/// base64 that engines expect for registry credentials.
-fn mend<B>(mut request: Request<B>, version: &str) -> Request<B> {
-    let mut uri = request.uri().clone().into_parts();
-    let path = uri.path_and_query.as_ref().map_or("/", |path| path.as_str());
-    if !path.starts_with(version) {
-        uri.path_and_query = format!("{version}{path}").parse().ok();
-        if let Ok(uri) = Uri::from_parts(uri) {
-            *request.uri_mut() = uri;
-        }
-    }
-    if let Some(login) = request.headers_mut().get_mut("x-registry-auth") {
-        let for_urls = |byte: &u8| match byte {
-            b'+' => b'-',
-            b'/' => b'_',
-            other => *other,
-        };
-        let bytes: Vec<u8> = login.as_bytes().iter().map(for_urls).collect();
-        if let Ok(value) = HeaderValue::from_bytes(&bytes) {
-            *login = value;
-        }
-    }
-    request
-}
-
 fn parse(host: &str) -> Result<Address, DockerHostError> {
     let invalid = || DockerHostError(host.to_owned());
     if let Some(path) = host.strip_prefix("unix://") {
@@ -168,9 +140,6 @@ fn parse(host: &str) -> Result<Address, DockerHostError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use base64::Engine as _;
-    use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-    use proptest::prelude::*;
     use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
     use tokio::net::{UnixListener, UnixStream};
     use tokio::sync::watch;
@@ -252,28 +221,6 @@ mod tests {
         for (headers, minor_version) in [("Api-Version: 1.999\r\n", API_DEFAULT_VERSION.minor_version), ("", 40)] {
             let api = Engine::start(headers).connection.connect().await.unwrap();
             assert_eq!(api.client_version().minor_version, minor_version);
-        }
-    }
-
-    #[test]
-    fn a_request_names_the_version_that_both_sides_speak() {
-        for (asked, sent) in [
-            ("unix://2f72/images/json?all=true", "unix://2f72/v1.41/images/json?all=true"),
-            ("http://host:2375/version", "http://host:2375/v1.41/version"),
-            ("http://host:2375/v1.41/info", "http://host:2375/v1.41/info"),
-        ] {
-            let request = Request::get(asked).body(()).unwrap();
-            assert_eq!(mend(request, "/v1.41").uri().to_string(), sent);
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn an_engine_reads_every_login(username in any::<String>(), password in any::<String>()) {
-            let login = serde_json::json!({"username": username, "password": password}).to_string();
-            let request = Request::post("unix://2f72/images/create").header("X-Registry-Auth", STANDARD.encode(&login));
-            let sent = mend(request.body(()).unwrap(), "/v1.41");
-            prop_assert_eq!(URL_SAFE.decode(&sent.headers()["x-registry-auth"]).unwrap(), login.as_bytes());
         }
     }
 

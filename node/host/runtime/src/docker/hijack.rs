@@ -1,7 +1,6 @@
 //! Hijacked HTTP connections that carry a process's raw streams, and the demultiplexing of stdout and stderr.
 //!
-//! bollard offers these too, but guesses from the first byte of what arrives whether there is a terminal: a program could
-//! make it wait for a piece of 4 GB by printing a few bytes. Here it is known.
+//! The caller says whether there is a terminal, so nothing that a program prints can be mistaken for a frame header.
 
 use std::io;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error;
-use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
+use bollard::query_parameters::{CreateImageOptions, InspectImageOptions, RemoveImageOptions};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use skein_images::Credentials;
@@ -37,7 +37,7 @@ pub(super) async fn ensure(
     };
     let full = reference.to_string();
     if policy != PullPolicy::Always {
-        match docker.inspect_image(&full).await {
+        match docker.inspect_image(&full, None::<InspectImageOptions>).await {
             Ok(_) => return Ok(false),
             Err(error) if messages::is_missing(&error) => {}
             Err(error) => return Err(ImageError { message: messages::of(&error), permanent: false }),
@@ -58,7 +58,7 @@ pub(super) async fn ensure(
     let mut message = failure.unwrap_or_default();
     message.extend(of_node.failure.map(|helper| format!("; on this node {helper}")));
     // An untagged image is always pulled, but a locally built one is in no registry.
-    if policy == PullPolicy::Always && docker.inspect_image(&full).await.is_ok() {
+    if policy == PullPolicy::Always && docker.inspect_image(&full, None::<InspectImageOptions>).await.is_ok() {
         message.push_str("; this node has an image of that name: imagePullPolicy: IfNotPresent uses it");
     }
     Err(ImageError { message, permanent: false })
@@ -88,13 +88,13 @@ fn credentials(login: &Login) -> DockerCredentials {
 pub(super) async fn id(docker: &Docker, image: &str) -> Option<String> {
     // An invalid reference must not reach a request.
     let full = Reference::parse(image)?.to_string();
-    docker.inspect_image(&full).await.ok()?.id
+    docker.inspect_image(&full, None::<InspectImageOptions>).await.ok()?.id
 }
 
 /// A hash of an image's files and of what it runs, if it is there. Unlike its id, that is the same on every engine.
 pub(super) async fn content(docker: &Docker, image: &str) -> Option<String> {
     use sha2::Digest as _;
-    let found = docker.inspect_image(&Reference::parse(image)?.to_string()).await.ok()?;
+    let found = docker.inspect_image(&Reference::parse(image)?.to_string(), None::<InspectImageOptions>).await.ok()?;
     let config = found.config?;
     let lists = [found.root_fs?.layers, config.env, config.entrypoint, config.cmd].map(Option::unwrap_or_default);
     Some(hex::encode(sha2::Sha256::digest(serde_json::json!(lists).to_string())))
@@ -114,7 +114,8 @@ pub(super) fn names(api: &Api, listed: &[String]) -> Vec<String> {
 
 /// The user that an image runs as, perhaps with a group; empty: the superuser.
 pub(super) async fn user(docker: &Docker, image: &str) -> Result<String, String> {
-    let found = docker.inspect_image(&full(image)).await.map_err(|error| messages::of(&error))?;
+    let found =
+        docker.inspect_image(&full(image), None::<InspectImageOptions>).await.map_err(|error| messages::of(&error))?;
     Ok(found.config.and_then(|config| config.user).unwrap_or_default())
 }
 

@@ -238,7 +238,8 @@ mod tests {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut lines = BufReader::new(&mut stream).lines();
                 while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
-                let response = format!("HTTP/1.1 {status} \r\nConnection: close\r\n\r\n{body}");
+                let headers = "Content-Type: application/vnd.docker.raw-stream\r\nConnection: close";
+                let response = format!("HTTP/1.1 {status} \r\n{headers}\r\n\r\n{body}");
                 stream.write_all(response.as_bytes()).await.unwrap();
             }
         });

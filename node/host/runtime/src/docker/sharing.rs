@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bollard::Docker;
 use bollard::models::ImageSummary;
-use bollard::query_parameters::{EventsOptions, ImportImageOptions, ListImagesOptions, TagImageOptions};
+use bollard::query_parameters::{
+    EventsOptions, ExportImageOptions, ImportImageOptions, InspectImageOptions, ListImagesOptions, TagImageOptions,
+};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
@@ -146,7 +148,7 @@ impl skein_images::Engine for ImageEngine {
             for summary in &listed {
                 let key = key_of(summary);
                 if !inspected.contains_key(&key) {
-                    match docker.inspect_image(&summary.id).await {
+                    match docker.inspect_image(&summary.id, None::<InspectImageOptions>).await {
                         Ok(found) => drop(inspected.insert(key.clone(), json!(found))),
                         // One that is damaged, or was just removed, must not keep the others from running.
                         Err(error) => tracing::debug!("image {} is not shared: {}", summary.id, messages::of(&error)),
@@ -197,7 +199,7 @@ impl skein_images::Engine for ImageEngine {
             let (docker, id) = (self.connection.docker().await?.with_timeout(image::SILENCE_LIMIT), id.to_owned());
             let (sender, mut receiver) = mpsc::channel::<io::Result<bytes::Bytes>>(PARTS_AHEAD);
             tokio::spawn(async move {
-                let mut parts = docker.export_image(&id).boxed();
+                let mut parts = docker.export_image(&id, None::<ExportImageOptions>).boxed();
                 while let Some(part) = parts.next().await {
                     let part = part.map_err(|error| io::Error::other(messages::of(&error)));
                     if sender.send(part).await.is_err() {

@@ -159,7 +159,7 @@ pub(super) async fn start_pause(docker: &Api, name: &str, importing: &tokio::syn
     }
     drop(alone);
     let id = created.map_err(|error| messages::of(&error))?.id;
-    docker.start_container(&id, None::<StartContainerOptions>).await.map_err(|error| messages::of(&error))
+    docker.start_container(&id, None::<StartContainerOptions>).await.map_err(|error| messages::of(&error)).map(drop)
 }
 
 /// Whether root on this machine may lower OOM scores and raise limits. In an unprivileged container it has the capability only for its own namespace.

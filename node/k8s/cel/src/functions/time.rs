@@ -98,7 +98,7 @@ pub(super) fn call<'a>(name: &'static str, arguments: &[Val<'a>]) -> Answer<'a> 
         (".getMilliseconds", [Val::Duration(span)]) => Val::Int(i64::try_from(span.as_millis()).map_err(invalid)?),
         (_, [Val::Timestamp(at)]) => return Ok(part(name, *at).map(Val::Int)),
         (_, [Val::Timestamp(at), Val::Text(place)]) => {
-            let local = Offset::UTC.to_timestamp(*at).map_err(invalid)?.to_zoned(zone(place)?).datetime();
+            let local = Offset::UTC.to_timestamp(*at).map_err(invalid)?.to_zoned_datetime(zone(place)?).datetime();
             return Ok(part(name, local).map(Val::Int));
         }
         _ => return Ok(None),

@@ -232,7 +232,7 @@ impl Witness {
             // The share may be back with its files in a moment.
             (Request::Claim(_), _) => self.claim_at = now + RETRY,
             (Request::Check(pair), WitnessReply::ClaimedBy(_) | WitnessReply::NoMarker) if pair == current => {
-                self.spent = pair
+                self.spent = pair;
             }
             (Request::Check(_) | Request::Mark(_), _) => {}
         }
