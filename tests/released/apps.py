@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import monitoring
 import users
 import volumes
 from bench import PATIENCE_S, Bench, check, check_none, poll
@@ -132,5 +133,8 @@ def check_apps(bench: Bench, release: Path) -> None:
             users.check_users(bench, FIRST, list(NODES.values()), expected["users"])
             check_large_values(bench, expected["largeValues"])
             check_overwritten(bench, expected["overwritten"])
+        if "graphs" in expected:
+            monitoring.check_graphs(bench, FIRST, expected["graphs"])
+            monitoring.check_ended_logs(bench, FIRST, expected["endedLogs"])
         check_project(bench, expected["project"])
         check_trash(bench, expected["trash"])

@@ -18,11 +18,13 @@ import interface
 import recovery
 import store
 import volumes
+import witness
 from bench import HERE, Bench, failures, isolated
 
 # Each part, and the file that a release has if the part applies to it. The slowest come first.
 PARTS = {
     "recovery": (recovery.check_recovery, "recovery.json"),
+    "witness": (witness.check_witness, "witness.tar.gz"),
     "volumes": (volumes.check_volumes, "volumes.tar.gz"),
     "apps": (apps.check_apps, "apps.tar.gz"),
     "backup": (volumes.check_backup, "backup.tar.gz"),
@@ -32,15 +34,27 @@ PARTS = {
 }
 # Every release has these, so a lost file must fail its part instead of skipping it.
 ALWAYS = {"store", "settings", "names"}
-STORED = {"recovery", "volumes", "apps", "backup", "store"}
+STORED = {"recovery", "witness", "volumes", "apps", "backup", "store"}
 # Parts mostly wait for elections, but too many daemons at once would disturb the tests that run beside this one.
 PARTS_AT_ONCE = 4
 
 
-def run_part(skein: Path, release: str, part: str) -> tuple[bool, str]:
+def group_releases(part: str, releases: list[str]) -> list[tuple[str, ...]]:
+    """The releases that a part applies to. Each group is checked by one process."""
+    file = PARTS[part][1]
+    if part == "names":
+        # The help texts and the source are read once for all releases.
+        return [tuple(releases)]
+    if part == "settings":
+        # This part reads no other file, so it would only repeat itself for a release that added no setting.
+        return list({(HERE / name / file).read_text(): (name,) for name in releases}.values())
+    return [(name,) for name in releases if part in ALWAYS or (HERE / name / file).exists()]
+
+
+def run_part(skein: Path, releases: tuple[str, ...], part: str) -> tuple[bool, str]:
     """Runs one part in namespaces of its own. Returns whether it passed, and its report."""
     with tempfile.TemporaryDirectory(prefix="released-") as work:
-        command = isolated(sys.executable, HERE / "check.py", "--part", part, release, skein, work)
+        command = isolated(sys.executable, HERE / "check.py", "--part", part, skein, work, *releases)
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     return done.returncode == 0, done.stdout
 
@@ -50,13 +64,13 @@ def main(skein: Path, asked: list[str], only_stored: bool = False) -> int | str:
     if unknown := set(asked) - known:
         return f"no such release: {' '.join(sorted(unknown))}; there are: {' '.join(sorted(known))}"
     releases = sorted(set(asked or known))
-    jobs = [(name, part) for part, (_, file) in PARTS.items() for name in releases if part in ALWAYS or (HERE / name / file).exists()]
-    jobs = [(name, part) for name, part in jobs if part in STORED or not only_stored]
+    jobs = [(group, part) for part in PARTS if part in STORED or not only_stored for group in group_releases(part, releases)]
     failed = []
     with ThreadPoolExecutor(1 if only_stored else PARTS_AT_ONCE) as pool:
         results = {job: pool.submit(run_part, skein, *job) for job in jobs}
-        for release, part in sorted(jobs):
-            passed, report = results[release, part].result()
+        for group, part in sorted(jobs):
+            passed, report = results[group, part].result()
+            release = ", ".join(group)
             print(f"== {release}: {part}\n{report}", end="", flush=True)
             if not passed:
                 failed.append(f"{release}: {part}")
@@ -66,8 +80,10 @@ def main(skein: Path, asked: list[str], only_stored: bool = False) -> int | str:
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["--part", part, release, skein, work]:
-            PARTS[part][0](Bench(Path(skein), Path(work)), HERE / release)
+        case ["--part", part, skein, work, *releases]:
+            bench = Bench(Path(skein), Path(work))
+            for release in releases:
+                PARTS[part][0](bench, HERE / release)
             sys.exit(1 if failures else 0)
         case ["--stored", skein, *asked]:
             sys.exit(main(Path(skein).resolve(), asked, only_stored=True))

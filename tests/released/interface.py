@@ -6,6 +6,7 @@ The functions that end in `_now` ask the program under test. Their lines have th
 import json
 import re
 import socket
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ def lost_words(before: list[str], now: list[str]) -> list[str]:
     return lost
 
 
+@cache
 def flags_now(bench: Bench, verb: tuple[str, ...] = ()) -> list[str]:
     """Only the column of flags counts, because descriptions mention flags too."""
     shown = bench.run(bench.skein, *verb, "--help").stdout
@@ -37,6 +39,7 @@ def flags_now(bench: Bench, verb: tuple[str, ...] = ()) -> list[str]:
     return [" ".join(["/".join(verb) or "-", *flags])] + [line for word in verbs for line in flags_now(bench, (*verb, word))]
 
 
+@cache
 def quoted_in_source() -> set[str]:
     """Every quoted word in the program's source, wherever its file lies."""
     found: set[str] = set()

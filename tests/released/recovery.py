@@ -12,6 +12,7 @@ from typing import Any
 
 import apps
 import interface
+import projects
 import volumes
 from bench import Bench, check, check_none, lines, poll
 
@@ -88,6 +89,9 @@ def check_recovery(bench: Bench, release: Path) -> None:
     check_checksums(bench, expected["checksums"])
     for namespace, update in expected["updates"].items():
         check_snapshot(bench, namespace, update)
+    if "projectSnapshot" in expected:
+        projects.check_virtual_ip(bench, HOME, expected["virtualIP"])
+        projects.check_project_snapshot(bench, HOME, expected["projectSnapshot"])
     check_migration(bench, expected["migration"])
     for line in lines(release / "requests.txt"):
         check_request(bench, line)

@@ -97,7 +97,7 @@ def check_volumes(bench: Bench, release: Path) -> None:
     copies = sorted(bench.work.glob("*/skein/copies/*"))
     if not start_cluster(bench):
         return
-    # The second node keeps no volume, so it has to find both.
+    # The second node does not have the local volume, so it has to fetch it from a peer.
     repository, passphrase = bench.work / "new-backup", "several words"
     backup = poll(
         lambda: bench.cli("2/skein", "backup", "--to", repository, SKEIN_BACKUP_PASSPHRASE=passphrase), lambda done: done.returncode == 0
