@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -35,15 +35,16 @@ struct List {
 /// A running daemon, which is killed when dropped.
 struct Daemon {
     name: &'static str,
+    /// For peers and for API clients.
+    addresses: [SocketAddr; 2],
     data_dir: PathBuf,
     process: Child,
 }
 
 impl Daemon {
-    fn start(root: &Path, name: &'static str, verb: &[&str]) -> Self {
+    fn start(root: &Path, name: &'static str, addresses: [SocketAddr; 2], verb: &[&str]) -> Self {
         let data_dir = root.join(name);
-        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [listen, api] = listeners.map(|listener| listener.local_addr().unwrap().to_string());
+        let [listen, api] = addresses.map(|address| address.to_string());
         let process = skein(&data_dir)
             .args(verb)
             .args(["--name", name, "--listen", &listen, "--api", &api, "--runtime", "process"])
@@ -51,7 +52,7 @@ impl Daemon {
             .stderr(File::create(data_dir.with_extension("log")).unwrap())
             .spawn()
             .unwrap();
-        let mut daemon = Daemon { name, data_dir, process };
+        let mut daemon = Daemon { name, addresses, data_dir, process };
         eventually("the daemon serves its API", || {
             assert_eq!(daemon.process.try_wait()?, None, "{name} exited");
             daemon.get("/api/v1/namespaces/default")
@@ -99,6 +100,11 @@ impl Drop for Daemon {
             eprintln!("log of {}:\n{log}", self.name);
         }
     }
+}
+
+fn free_addresses() -> [SocketAddr; 2] {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    listeners.map(|listener| listener.local_addr().unwrap())
 }
 
 fn skein(data_dir: &Path) -> Command {
@@ -156,20 +162,21 @@ fn await_count(daemons: &[Daemon], path: &str, expected: usize) {
 #[test]
 fn cluster_survives_the_loss_of_its_leader() {
     let root = tempfile::tempdir().unwrap();
-    let mut daemons = vec![Daemon::start(root.path(), "a", &["up"])];
+    let mut daemons = vec![Daemon::start(root.path(), "a", free_addresses(), &["up"])];
     let token = daemons[0].create_token();
-    daemons.extend(["b", "c"].map(|name| Daemon::start(root.path(), name, &["join", &token])));
+    daemons.extend(["b", "c"].map(|name| Daemon::start(root.path(), name, free_addresses(), &["join", &token])));
     await_count(&daemons, "/api/v1/nodes", 3);
     daemons[0].deploy("before");
     await_count(&daemons, PODS, 1);
 
     let leader = eventually("all agree on a leader", || agreed_leader(&daemons));
-    let killed = daemons.remove(leader).name;
+    let Daemon { name, addresses, .. } = daemons[leader];
+    drop(daemons.remove(leader));
     eventually("the survivors elect a leader", || agreed_leader(&daemons));
     daemons[0].deploy("after");
     await_count(&daemons, PODS, 2);
 
-    daemons.push(Daemon::start(root.path(), killed, &["up"]));
+    daemons.push(Daemon::start(root.path(), name, addresses, &["up"]));
     await_count(&daemons, PODS, 2);
     eventually("all agree on a leader again", || agreed_leader(&daemons));
 }

@@ -68,6 +68,7 @@ async fn who_is_no_client_is_counted_by_what_was_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs more than 1024 open files; tests/run runs it"]
 async fn one_user_has_a_share_of_the_watches_and_others_have_room() {
     let world = World::new().await;
     world.bind("pod", "view", "default");
