@@ -78,7 +78,7 @@ async fn a_thousand_services_are_written_in_an_unprivileged_container() {
     if std::env::var_os(INSIDE).is_none() {
         let mut again = std::process::Command::new("unshare");
         again.args(["--user", "--map-root-user", "--net"]).arg(std::env::current_exe().unwrap());
-        let ended = again.arg("a_thousand_services_are_written").env(INSIDE, "1").output().unwrap();
+        let ended = again.args(["--ignored", "a_thousand_services_are_written"]).env(INSIDE, "1").output().unwrap();
         let said = String::from_utf8_lossy(&ended.stdout) + String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.success() && said.contains("1 passed"), "{said}");
         return;
