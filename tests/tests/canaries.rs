@@ -46,7 +46,7 @@ fn neither_the_wire_nor_a_copied_directory_tells_what_was_injected() -> Outcome<
     let mut steps = Steps::of("canaries");
     let lab = Lab::build(0, 3)?;
     let capture = Capture::of(lab.lan())?;
-    let mut cluster = Cluster::form_with(lab, 3, |host| Start::on(host).with("--log", "trace"))?;
+    let mut cluster = Cluster::form_with(lab, 3, |host| Start::on(host).with("log", "trace"))?;
     let shared = std::cell::RefCell::new(&mut cluster);
     let evidence = || shared.borrow_mut().evidence();
     steps.run("Secrets are written in every way", || write_secrets(&shared.borrow()), evidence);

@@ -152,7 +152,9 @@ async fn a_pod_keeps_to_its_budget_of_containers_and_calls() {
         runtime.event(|event| matches!(event, RuntimeEvent::Removed { .. })).await;
     }
     let to_remove = calls.take();
-    assert!((2..=CALLS_TO_REMOVE_BUDGET).contains(&to_remove.len()), "{to_remove:#?}");
+    // Before API 1.42 a log's response does not say how it is framed, so bollard inspects the container to find out.
+    let framing_calls = usize::from(to_remove.iter().any(|call| call.contains("/v1.41/")));
+    assert!((2..=CALLS_TO_REMOVE_BUDGET + framing_calls).contains(&to_remove.len()), "{to_remove:#?}");
     runtime.clean_up().await;
     assert_eq!(engine.docker(&["ps", "-aq"]), "");
     assert_eq!(std::fs::read_dir(engine.dir().join("n1/sandboxes")).unwrap().count(), 0);
