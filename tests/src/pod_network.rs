@@ -46,7 +46,8 @@ pub fn kill_processes(host: &Host) -> Outcome<()> {
 /// When nft or iptables fails.
 pub fn forget_rules(host: &Host) -> Outcome<()> {
     host.netns.filter(&format!("delete table {TABLE}"))?;
-    netns::run(host.netns.command("iptables").args(["-w", "5", "-F", "DOCKER-USER"]))
+    let forget = "iptables-save -t filter | grep -v 'sk+' | iptables-restore";
+    netns::run(host.netns.command("sh").args(["-c", forget]))
 }
 
 /// Gives a host another address in the lab's network instead of the one that it has.

@@ -5,6 +5,8 @@
 pub mod alone;
 pub mod args;
 pub mod client;
+#[cfg(target_os = "linux")]
+pub mod docker_user;
 pub mod failure;
 pub mod kinds;
 pub mod local_node;

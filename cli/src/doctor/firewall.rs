@@ -1,6 +1,7 @@
 //! Whether the machine's firewall lets other nodes in. The daemon opens it for pods, and leaves the LAN's side to the user.
 
 use serde_json::Value;
+use skein_client::docker_user::OwnerRules;
 
 use crate::doctor::{Finding, Level, Settings, output, ports};
 
@@ -42,6 +43,11 @@ pub(crate) async fn check(settings: &Settings) -> Vec<Finding> {
             let rule = format!("meta l4proto '{{ tcp, udp }}' th dport {port}-{next} accept");
             Finding::new("firewall", Level::Note, text).mended_by(format!("sudo nft insert rule {chain} {rule}"))
         }));
+    }
+    if let Some(rules) = OwnerRules::read().await.filter(|rules| rules.restricts) {
+        found.push(Finding::new("firewall", Level::Ok, "the rules in DOCKER-USER also guard pods' published ports"));
+        let warnings = rules.warnings(!settings.peers.is_empty());
+        found.extend(warnings.into_iter().map(|text| Finding::new("firewall", Level::Note, text)));
     }
     if found.is_empty() { vec![Finding::new("firewall", Level::Ok, "none was found")] } else { found }
 }

@@ -310,7 +310,7 @@ impl Cluster {
     }
 
     /// All of a kind, of any namespace.
-    pub(crate) fn all<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Value> {
+    pub fn all<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Value> {
         self.objects.iter().filter(move |object| object["kind"] == kind)
     }
 

@@ -36,7 +36,7 @@ impl Problem {
     }
 
     /// A problem that is in no file.
-    pub(crate) fn plain(what: impl Display) -> Self {
+    pub fn plain(what: impl Display) -> Self {
         Problem::new(&Position::default(), "", what)
     }
 }

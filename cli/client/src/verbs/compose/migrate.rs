@@ -31,6 +31,7 @@ use super::{Disk, config_ps, docker, load, note, read, refusal, steps, verdict, 
 use crate::args::compose::{Deploying, Ending};
 use crate::args::migrate::MigrateFlags;
 use crate::client::Client;
+use crate::docker_user::OwnerRules;
 use crate::failure::Failure;
 use crate::verbs::undo::confirm;
 use crate::verbs::volume::convert;
@@ -121,6 +122,7 @@ async fn plan(
     // Only paths are read from it, and a profile that is never used need not load.
     let whole = skein_compose::load(&Options { profiles: vec!["*".to_owned()], ..options.clone() }, &Disk).ok();
     let mount_points = machine::mount_points(&request.docker_volumes).await?;
+    let firewall = OwnerRules::read().await;
     let request = MigrateRequest {
         up: request,
         whole: whole.as_ref(),
@@ -130,7 +132,10 @@ async fn plan(
         mount_points: &mount_points,
         survey: &machine::contents,
     };
-    plan::migrate(project, &Disk, cluster, &request).map_err(|problems| refusal(&problems))
+    let mut planned = plan::migrate(project, &Disk, cluster, &request).map_err(|problems| refusal(&problems))?;
+    let has_peers = cluster.all("Node").count() > 1;
+    planned.warnings.extend(firewall.iter().flat_map(|rules| rules.warnings(has_peers)).map(Problem::plain));
+    Ok(planned)
 }
 
 /// Plans the `up` that follows the copying, when the project's own containers have stopped.

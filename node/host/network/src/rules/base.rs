@@ -7,6 +7,10 @@ use super::{Table, set};
 /// Set on packets that came from outside to a port of this host and may go on to any node.
 pub(crate) const OUTSIDE: &str = "0x00400000";
 
+/// Matches packets that are from neither a pod, a node nor this host. The engines' default bridges have the pods that started without the
+/// pod network.
+pub(super) const FROM_OUTSIDE: &str = r#"iifname != "sk*" iifname != { "lo", "docker0", "podman0", "cni-podman0" }"#;
+
 fn rules(all: &[&str]) -> Vec<String> {
     all.iter().map(|rule| (*rule).to_owned()).collect()
 }
@@ -17,7 +21,9 @@ pub(super) fn add(table: &mut Table, node: &Node, outside: &Outside) {
     let moving = (!translated.is_empty()).then(|| set(translated));
 
     // Before Docker's own chains (-100), so that a port of ours is never theirs.
-    table.hook("nat-pre", "nat hook prerouting priority -101", rules(&["jump dispatch"]));
+    // A neighbour can name this host as its router to cluster IPs, and even to localhost. Such packets stay untranslated.
+    let unpublished = format!("{FROM_OUTSIDE} ip daddr {{ {services}, 127.0.0.0/8 }} accept");
+    table.hook("nat-pre", "nat hook prerouting priority -101", rules(&[&unpublished, "jump dispatch"]));
     table.hook("nat-out", "nat hook output priority -101", rules(&["jump dispatch"]));
     let mut dispatch =
         rules(&["ip daddr . meta l4proto . th dport vmap @services", "ip daddr . meta l4proto vmap @whole"]);
@@ -70,6 +76,10 @@ pub(super) fn add(table: &mut Table, node: &Node, outside: &Outside) {
     // Answers to `localhost` come in by the pods' links, so the kernel lets such addresses in there. Nothing else may use that.
     let answers = "iifname != \"lo\" ip daddr 127.0.0.0/8 ct state != { established, related } drop";
     table.hook("guard-in", "filter hook input priority -1", rules(&[answers]));
+    // From outside, pods are reached only through a published port.
+    let routed =
+        format!("ct state != {{ established, related }} oifname \"sk*\" {FROM_OUTSIDE} ct status & dnat == 0 drop");
+    table.hook("guard-fwd", "filter hook forward priority -7", vec![routed]);
     add_policy_hooks(table, outside);
     limit_segments(table, outside);
 }

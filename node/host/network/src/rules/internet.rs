@@ -30,9 +30,6 @@ pub(super) fn add(table: &mut Table, plan: &Plan) {
     if let Some(chain) = table.chains.get_mut("nat-pre") {
         chain.rules.insert(0, format!("{from_internet} goto internet"));
     }
-    // A neighbour in the provider's network could name this node as its router to the pods.
-    let routed = format!("ct state new oifname \"sk*\" {from_internet} ct status & dnat == 0 drop");
-    table.hook("internet-fwd", "filter hook forward priority -7", vec![routed]);
 
     let Some(copies_port) = plan.outside.copies_port else { return };
     // Two rented servers beside each other send copies outside the tunnel.

@@ -7,7 +7,7 @@
 //! | `ext-NAME/PORT` | external traffic: one of the above |
 //! | `lb-NAME/PORT` | the same, if the source range fits |
 //! | `ep-NAME/PORT/ENDPOINT` | one endpoint, and remembers the client |
-//! | `fixed-NAME/PORT` | one of the first two, unless the fixed address is the host's |
+//! | `fixed-NAME/PORT` | one of the first two, unless the fixed address is the host's or the client is outside |
 //! | `confined` | the fixed addresses that count only for one namespace's pods |
 //! | `host-PORT` | a pod's host port |
 //! | `proxy` | this node's Ingress proxy |
@@ -20,7 +20,7 @@ use ipnet::Ipv4Net;
 
 use crate::plan::{Backend, ENDPOINTS_LIMIT, HostPort, Plan, Protocol, Reach, Service, ServicePort};
 
-use super::base::OUTSIDE;
+use super::base::{FROM_OUTSIDE, OUTSIDE};
 use super::{NODE_PORTS, REFUSED, SERVICES, Table, WHOLE, set};
 
 /// The maximum number of session affinity entries per endpoint. Further clients get no affinity.
@@ -207,7 +207,8 @@ impl<'a> Port<'a> {
                 if !self.service.is_address_confined {
                     table.element(WHOLE, format!("{fixed} . {at}"), format!("jump {name}"));
                 }
-                table.chain(name, vec![format!("fib daddr type != local goto {way}-{}", self.key)]);
+                let unpublished = format!("fib saddr type != local {FROM_OUTSIDE} return");
+                table.chain(name, vec![unpublished, format!("fib daddr type != local goto {way}-{}", self.key)]);
             }
         }
     }

@@ -264,7 +264,7 @@ fn a_fixed_address_passes_every_port_too_unless_it_is_the_hosts() {
     let fixed_address = Some("172.22.1.254".parse().unwrap());
     let table = table_of(vec![Service { fixed_address, ..service(vec![port(Protocol::Udp, 0, both())]) }]);
     assert_eq!(table.leads("whole", "172.22.1.254 . udp"), Some("jump fixed-default/web/udp-any"));
-    assert_eq!(table.rules("fixed-default/web/udp-any"), ["fib daddr type != local goto svc-default/web/udp-any"]);
+    assert_eq!(table.rules("fixed-default/web/udp-any")[1..], ["fib daddr type != local goto svc-default/web/udp-any"]);
 }
 
 #[test]
@@ -465,7 +465,8 @@ fn a_table_of_which_only_the_names_are_known_is_written_again_and_keeps_its_memo
     for part in [
         "flush map ip skein services\n",
         "flush set ip skein loops\n",
-        "flush chain ip skein nat-pre\nadd rule ip skein nat-pre jump dispatch\n",
+        "flush chain ip skein nat-pre\nadd rule ip skein nat-pre ",
+        "add rule ip skein nat-pre jump dispatch\n",
         "delete chain ip skein svc-default/old/tcp-80\n",
         "delete set ip skein aff-600-default/old/tcp-80/10.64.1.2-8080\n",
     ] {

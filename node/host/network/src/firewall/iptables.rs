@@ -1,0 +1,176 @@
+//! Plans our accept rules in the filter table of `iptables`. Docker and default-deny firewalls drop packets there, and an accept in our own
+//! table does not override that.
+//!
+//! 1. The owner's rules come first. Traffic between pods and the outside is accepted in `FORWARD`, right after the engine's own rules, and
+//!    so after `DOCKER-USER`. Whatever closes a port of the engine then closes a pod's too, and nothing else does.
+//! 2. Without rules of an engine, that traffic is accepted last, in place of the chain's policy.
+//! 3. Traffic within the cluster is accepted first. Rules that were written for one machine's containers must not partition it.
+//! 4. A chain that drops nothing gets no rules.
+
+use crate::plan::{DEVICE, GATEWAY};
+
+const FORWARD: &str = "FORWARD";
+const DOCKER_USER: &str = "DOCKER-USER";
+/// How the chains of Docker and Podman begin.
+const ENGINE_CHAINS: [&str; 3] = ["DOCKER", "CNI-FORWARD", "NETAVARK_"];
+/// The unconditional rules with which firewalls apply their default policy.
+const POLICY_RULES: [&str; 4] = ["-j DROP", "-j REJECT", "-j ufw-after-logging-forward", "-j ufw-reject-forward"];
+/// Rule 1. Our own table drops what comes from outside and is for no published port.
+const EXTERNAL: [&str; 2] = ["-i sk+ -j ACCEPT", "-o sk+ -j ACCEPT"];
+/// Rule 3.
+const INTERNAL: &str = "-i sk+ -o sk+ -j ACCEPT";
+
+/// A filter table, as `iptables -S` lists it. Our rules are written in that form, so that they are found again.
+struct Listing<'a>(&'a str);
+
+impl<'a> Listing<'a> {
+    fn rules(&self, chain: &str) -> Vec<&'a str> {
+        let prefix = format!("-A {chain} ");
+        self.0.lines().filter_map(|line| line.strip_prefix(&prefix)).collect()
+    }
+
+    /// Rule 4.
+    fn may_drop(&self, chain: &str) -> bool {
+        let accepts = format!("-P {chain} ACCEPT");
+        !self.rules(chain).is_empty() || self.0.lines().all(|line| line != accepts)
+    }
+}
+
+/// The arguments of the `iptables` commands that put our rules in place, in order. Empty if they are in place.
+pub(super) fn reconcile(listing: &str, peer_port: Option<u16>) -> Vec<String> {
+    let listing = Listing(listing);
+    let (mut commands, mut first) = (Vec::new(), Vec::new());
+    let forward = listing.rules(FORWARD);
+    if listing.may_drop(FORWARD) {
+        commands.extend(place_external_rules(&forward));
+        // Docker keeps its jump at the top of `FORWARD`.
+        let has_user_chain = forward.iter().any(|rule| target(rule) == Some(DOCKER_USER));
+        first.push((if has_user_chain { DOCKER_USER } else { FORWARD }, INTERNAL.to_owned()));
+    }
+    if listing.may_drop("INPUT") {
+        first.extend(to_host().into_iter().chain(peer_port.map(from_far_peers)).map(|rule| ("INPUT", rule)));
+    }
+    first.retain(|(chain, rule)| !listing.rules(chain).contains(&rule.as_str()));
+    commands.extend(first.into_iter().map(|(chain, rule)| format!("-I {chain} {rule}")));
+    // Earlier releases put these above the owner's rules.
+    let outdated = listing.rules(DOCKER_USER).into_iter().filter(|rule| EXTERNAL.contains(rule));
+    commands.extend(outdated.map(|rule| format!("-D {DOCKER_USER} {rule}")));
+    commands
+}
+
+/// Rules 1 and 2. A rule that comes too early is inserted again before it is deleted, so that no packet is dropped meanwhile.
+fn place_external_rules(forward: &[&str]) -> Vec<String> {
+    let (before, after) = forward.split_at(external_position(forward));
+    let missing = EXTERNAL.into_iter().filter(|rule| !after.contains(rule));
+    let inserted = missing.map(|rule| format!("-I {FORWARD} {} {rule}", before.len() + 1));
+    let deleted = before.iter().filter(|rule| EXTERNAL.contains(rule)).map(|rule| format!("-D {FORWARD} {rule}"));
+    inserted.chain(deleted).collect()
+}
+
+/// How many rules of `FORWARD` must come before [`EXTERNAL`].
+fn external_position(forward: &[&str]) -> usize {
+    let is_engines =
+        |rule: &&str| target(rule).is_some_and(|to| ENGINE_CHAINS.iter().any(|chain| to.starts_with(chain)));
+    let is_policy = |rule: &&str| POLICY_RULES.iter().any(|policy| rule.starts_with(policy));
+    let is_owners = |rule: &&str| *rule != INTERNAL && !EXTERNAL.contains(rule);
+    let before_policy = &forward[..forward.iter().position(is_policy).unwrap_or(forward.len())];
+    let last = forward.iter().rposition(is_engines).or_else(|| before_policy.iter().rposition(is_owners));
+    last.map_or(0, |index| index + 1)
+}
+
+fn target(rule: &str) -> Option<&str> {
+    rule.split(' ').skip_while(|word| *word != "-j").nth(1)
+}
+
+/// Accepts pods' traffic to this host: DNS, what a Service leads here, the API's port, and the probes of the tunnel.
+fn to_host() -> [String; 4] {
+    [
+        format!("-d {GATEWAY}/32 -i sk+ -j ACCEPT"),
+        "-i sk+ -m conntrack --ctstate DNAT -j ACCEPT".to_owned(),
+        "-i sk+ -p tcp -m tcp --dport 7443 -j ACCEPT".to_owned(),
+        format!("-i {DEVICE} -p icmp -m icmp --icmp-type 8 -j ACCEPT"),
+    ]
+}
+
+fn from_far_peers(peer_port: u16) -> String {
+    format!("-i {DEVICE} -p tcp -m tcp --dport {peer_port}:{} -j ACCEPT", peer_port.saturating_add(1))
+}
+
+/// The arguments of the `iptables` commands that delete our rules.
+pub(super) fn removal(listing: &str) -> Vec<String> {
+    let rules = listing.lines().filter_map(|line| line.strip_prefix("-A ")?.split_once(' '));
+    rules.filter(|(chain, rule)| is_ours(chain, rule)).map(|(chain, rule)| format!("-D {chain} {rule}")).collect()
+}
+
+fn is_ours(chain: &str, rule: &str) -> bool {
+    // An earlier daemon may have had another port.
+    let peer_port: Option<u16> = rule.split([' ', ':']).find_map(|word| word.parse().ok());
+    match chain {
+        FORWARD | DOCKER_USER => rule == INTERNAL || EXTERNAL.contains(&rule),
+        "INPUT" => to_host().into_iter().chain(peer_port.map(from_far_peers)).any(|ours| ours == rule),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A filter table with an open `INPUT`, and these rules in a `FORWARD` that drops.
+    fn forward(rules: &[&str]) -> String {
+        let rules: String = rules.iter().map(|rule| format!("-A FORWARD {rule}\n")).collect();
+        format!("-P INPUT ACCEPT\n-P FORWARD DROP\n-N DOCKER-USER\n{rules}")
+    }
+
+    #[test]
+    fn external_traffic_is_accepted_after_dockers_rules_and_before_ufws() {
+        let listing = forward(&["-j DOCKER-USER", "-o docker0 -j DOCKER", "-j ufw-before-forward"]);
+        let expected = [
+            "-I FORWARD 3 -i sk+ -j ACCEPT",
+            "-I FORWARD 3 -o sk+ -j ACCEPT",
+            "-I DOCKER-USER -i sk+ -o sk+ -j ACCEPT",
+        ];
+        assert_eq!(reconcile(&listing, None), expected);
+    }
+
+    #[test]
+    fn rules_in_place_are_left_alone() {
+        let with_docker = forward(&["-j DOCKER-USER", EXTERNAL[1], EXTERNAL[0], "-j ufw-before-forward"]);
+        assert_eq!(reconcile(&format!("{with_docker}-A DOCKER-USER {INTERNAL}\n"), None), [""; 0]);
+        assert_eq!(reconcile(&forward(&[INTERNAL, EXTERNAL[1], EXTERNAL[0]]), None), [""; 0]);
+        assert_eq!(reconcile("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n", None), [""; 0]);
+    }
+
+    #[test]
+    fn rules_above_the_owners_are_moved() {
+        let listing = forward(&[EXTERNAL[0], "-j DOCKER-USER", EXTERNAL[1]]);
+        let listing = format!("{listing}-A DOCKER-USER {INTERNAL}\n-A DOCKER-USER -o sk+ -j ACCEPT\n");
+        let expected =
+            ["-I FORWARD 3 -i sk+ -j ACCEPT", "-D FORWARD -i sk+ -j ACCEPT", "-D DOCKER-USER -o sk+ -j ACCEPT"];
+        assert_eq!(reconcile(&listing, None), expected);
+    }
+
+    #[test]
+    fn without_an_engines_rules_external_traffic_is_accepted_in_place_of_the_policy() {
+        let listing = forward(&["-s 192.0.2.1/32 -j DROP", "-j REJECT --reject-with icmp-host-prohibited"]);
+        let expected =
+            ["-I FORWARD 2 -i sk+ -j ACCEPT", "-I FORWARD 2 -o sk+ -j ACCEPT", "-I FORWARD -i sk+ -o sk+ -j ACCEPT"];
+        assert_eq!(reconcile(&listing, None), expected);
+    }
+
+    #[test]
+    fn pods_and_far_peers_reach_a_host_that_drops_input() {
+        let commands = reconcile("-P INPUT DROP\n-P FORWARD ACCEPT\n", Some(7311));
+        let expected = [
+            "-I INPUT -d 169.254.1.1/32 -i sk+ -j ACCEPT",
+            "-I INPUT -i sk+ -m conntrack --ctstate DNAT -j ACCEPT",
+            "-I INPUT -i sk+ -p tcp -m tcp --dport 7443 -j ACCEPT",
+            "-I INPUT -i skein0 -p icmp -m icmp --icmp-type 8 -j ACCEPT",
+            "-I INPUT -i skein0 -p tcp -m tcp --dport 7311:7312 -j ACCEPT",
+        ];
+        assert_eq!(commands, expected);
+        let owners = "-A INPUT -i skein0 -p tcp -m tcp --dport 22 -j ACCEPT";
+        let listing = format!("{}\n{owners}", commands.join("\n").replace("-I ", "-A "));
+        assert_eq!(removal(&listing), expected.map(|command| command.replace("-I ", "-D ")));
+    }
+}
