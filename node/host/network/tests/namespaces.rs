@@ -5,6 +5,8 @@
 
 #[path = "namespaces/far.rs"]
 mod far;
+#[path = "namespaces/in_use.rs"]
+mod in_use;
 #[path = "namespaces/lab.rs"]
 mod lab;
 #[path = "namespaces/names.rs"]

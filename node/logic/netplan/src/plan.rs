@@ -14,13 +14,11 @@ use serde::{Deserialize, Serialize};
 use skein_gossip::NodeId;
 pub use skein_values::engine::{LanDriver, LanLink};
 
-pub use skein_model::runtime::network::{GATEWAY, Protocol};
+pub use skein_model::runtime::network::{GATEWAY, POD_LINK_PREFIX, Protocol, pod_link_name};
 pub use skein_model::tunnel_key::{NotAKey, PublicKey};
 
-/// The device that leads to other nodes.
+/// The device that leads to other nodes. The prefix `sk` matches it and all pod links.
 pub const DEVICE: &str = "skein0";
-/// The name prefix of pod links on the host side. With [`DEVICE`], `sk` matches all our links.
-pub const POD_LINK_PREFIX: &str = "skp";
 /// The tunnel's per-packet overhead over IPv6.
 pub const TUNNEL_OVERHEAD: u32 = 80;
 /// The MTU of routes to far peers. Lines between sites often take less than Ethernet, and say nothing when they drop a packet.

@@ -15,6 +15,14 @@ pub const SANDBOX: &str = "POD";
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The cluster's DNS suffix.
 pub const ZONE: &str = "cluster.local";
+/// The name prefix of pod links on the host side.
+pub const POD_LINK_PREFIX: &str = "skp";
+
+/// The name of the host end of the link of the pod with this address.
+#[must_use]
+pub fn pod_link_name(address: Ipv4Addr) -> String {
+    format!("{POD_LINK_PREFIX}{:08x}", u32::from(address))
+}
 
 /// The protocols that have ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -10,7 +10,6 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
 
 use futures::TryStreamExt as _;
-use ipnet::Ipv4Net;
 use rtnetlink::packet_route::link::{InfoData, InfoIpVlan, InfoKind, IpVlanMode, MacVlanMode};
 use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
 use rtnetlink::packet_route::rule::RuleAction;
@@ -28,7 +27,7 @@ fn name_of(position: usize) -> String {
     format!("eth{}", position + 1)
 }
 
-pub(super) async fn attach(handle: &Handle, pod: &Pod, cluster: Ipv4Net) -> Result<(), LinkError> {
+pub(super) async fn attach(handle: &Handle, pod: &Pod) -> Result<(), LinkError> {
     if pod.lan_links.is_empty() {
         return Ok(());
     }
@@ -55,7 +54,7 @@ pub(super) async fn attach(handle: &Handle, pod: &Pod, cluster: Ipv4Net) -> Resu
         handle.link().add(message).execute().await.while_doing(doing)?;
     }
     let (address, links) = (pod.address, pod.lan_links.clone());
-    in_namespace(netns()?, move || configure(address, links, cluster)).await.while_doing(doing)
+    in_namespace(netns()?, move || configure(address, links)).await.while_doing(doing)
 }
 
 async fn find(handle: &Handle, name: &str) -> Result<Option<u32>, LinkError> {
@@ -94,13 +93,11 @@ async fn remove(count: usize) -> Result<(), LinkError> {
 }
 
 /// Sets addresses and routes inside the pod.
-async fn configure(address: Ipv4Addr, links: Vec<LanLink>, cluster: Ipv4Net) -> Result<(), LinkError> {
+async fn configure(address: Ipv4Addr, links: Vec<LanLink>) -> Result<(), LinkError> {
     let handle = connect().while_doing(|| "speak with the kernel".to_owned())?;
     let through = |index: u32| RouteMessageBuilder::<Ipv4Addr>::new().output_interface(index);
     let usual = require(&handle, INSIDE).await?;
-    let to_cluster = || through(usual).destination_prefix(cluster.network(), cluster.prefix_len()).gateway(GATEWAY);
-    let mut routes: Vec<RouteMessage> =
-        vec![to_cluster().build(), through(usual).gateway(GATEWAY).table_id(FIRST_TABLE).build()];
+    let mut routes: Vec<RouteMessage> = vec![through(usual).gateway(GATEWAY).table_id(FIRST_TABLE).build()];
     look_up(&handle, address, FIRST_TABLE).await?;
     for ((position, link), table) in links.iter().enumerate().zip(FIRST_TABLE + 1..) {
         let name = name_of(position);

@@ -2,6 +2,9 @@
 //!
 //! The host end's alias names the pod, and is set last. A restarted daemon therefore need not enter the pods, and
 //! recreates half-configured links.
+//!
+//! The link of a pod that has ended is left to the kernel. Its closed sockets may still hold the end of a response, and they keep the
+//! namespace alive until that is delivered or times out. The link goes with the namespace, or when its address is reused.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,6 +13,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 
 use futures::TryStreamExt as _;
+use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::address::AddressScope;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
@@ -17,7 +21,7 @@ use rtnetlink::packet_route::route::RouteScope;
 use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use tokio::sync::oneshot;
 
-use crate::plan::{DEVICE, DOCKER_DNS, GATEWAY, Name, POD_LINK_PREFIX, Plan, Pod};
+use crate::plan::{DEVICE, DOCKER_DNS, GATEWAY, Name, Plan, Pod, pod_link_name};
 use crate::tunnel::packets_per_batch;
 
 use super::{ErrorContext as _, Link, LinkError, add_addresses, connect, device, lan};
@@ -27,12 +31,15 @@ pub(super) const INSIDE: &str = "eth0";
 /// The routing table that the kernel consults first, and which has loopback's addresses.
 const LOCAL_TABLE: u32 = 255;
 
-/// The name of the host end of a pod's link.
-fn name_of(address: Ipv4Addr) -> String {
-    format!("{POD_LINK_PREFIX}{:08x}", u32::from(address))
+/// The Ethernet address of the host end of a pod's link. udev would replace a random address a moment after the link's creation, while
+/// the pod still sends to the old one.
+fn ethernet_address(pod: Ipv4Addr) -> Vec<u8> {
+    /// Locally administered and unicast.
+    const PREFIX: [u8; 2] = [0x02, 0x73];
+    [&PREFIX[..], &pod.octets()].concat()
 }
 
-/// Attaches the pods that are not, and takes away links that lead to none. The result has the links by the pods' addresses, and
+/// Attaches the pods that are not, and deletes the links that are in their way. The result has the links by the pods' addresses, and
 /// the pods that got none.
 pub(super) async fn apply(
     handle: &Handle,
@@ -44,7 +51,7 @@ pub(super) async fn apply(
     for pod in &plan.pods {
         match note(pod) {
             Ok(note) => {
-                wanted.entry(name_of(pod.address)).or_insert((pod, note));
+                wanted.entry(pod_link_name(pod.address)).or_insert((pod, note));
             }
             Err(error) => failed.push((pod.name.clone(), error)),
         }
@@ -55,6 +62,7 @@ pub(super) async fn apply(
             Some((pod, note)) if *note == link.alias && link.up => {
                 attached.insert(pod.address, link.index);
             }
+            None if has_ended(plan, name, link) => {}
             _ => delete(handle, name, link.index).await?,
         }
     }
@@ -70,6 +78,14 @@ pub(super) async fn apply(
         }
     }
     Ok((attached, failed))
+}
+
+/// Whether a complete link in this node's subnet belongs to a pod that has left the plan. A pod that is still in the plan has another
+/// address now, and its old link would escape its policies.
+fn has_ended(plan: &Plan, name: &str, link: &Link) -> bool {
+    let Some((owner, _)) = link.alias.split_once(' ') else { return false };
+    plan.pods.iter().all(|pod| pod.name.as_str() != owner)
+        && plan.node.subnet.hosts().any(|address| pod_link_name(address) == name)
 }
 
 /// The alias of a pod's link. The kernel reuses a namespace's number only after its links are gone.
@@ -96,7 +112,8 @@ async fn attach(handle: &Handle, plan: &Plan, pod: &Pod, name: &str, note: Strin
     // A batch from the pod then crosses the tunnel whole, without a small remainder.
     let inside = inside.append_extra_attribute(LinkAttribute::GsoMaxSegs(packets_per_batch(plan.node.mtu))).build();
     let pair = LinkVeth::new(name, INSIDE).set_info_data(InfoData::Veth(InfoVeth::Peer(inside)));
-    handle.link().add(pair.mtu(plan.node.mtu).up().build()).execute().await.while_doing(doing)?;
+    let pair = pair.address(ethernet_address(pod.address)).mtu(plan.node.mtu).up();
+    handle.link().add(pair.build()).execute().await.while_doing(doing)?;
     let found = handle.link().get().match_name(name.to_owned()).execute().try_next().await.while_doing(doing)?;
     let index =
         found.ok_or_else(|| LinkError::new(doing(), "its link disappeared right after it was created"))?.header.index;
@@ -104,10 +121,9 @@ async fn attach(handle: &Handle, plan: &Plan, pod: &Pod, name: &str, note: Strin
     let finished = async {
         device::allow_localhost(name)?;
         add_addresses(handle, index, [(GATEWAY, AddressScope::Link)]).await?;
-        let address = pod.address;
-        let has_docker_dns = pod.has_docker_dns;
-        in_namespace(netns, move || configure(address, has_docker_dns)).await.while_doing(doing)?;
-        lan::attach(handle, pod, plan.node.cluster).await?;
+        let (address, cluster, has_docker_dns) = (pod.address, plan.node.cluster, pod.has_docker_dns);
+        in_namespace(netns, move || configure(address, cluster, has_docker_dns)).await.while_doing(doing)?;
+        lan::attach(handle, pod).await?;
         let noted = LinkUnspec::new_with_index(index).append_extra_attribute(LinkAttribute::IfAlias(note)).build();
         handle.link().change(noted).execute().await.while_doing(doing)
     };
@@ -137,8 +153,8 @@ where
     outcome.await.unwrap_or_else(|_| Err("the thread in its namespace ended early".to_owned()))
 }
 
-/// Sets the address and default route inside the pod. The gateway is the host, on whichever link.
-async fn configure(address: Ipv4Addr, has_docker_dns: bool) -> Result<(), LinkError> {
+/// Sets the address and routes inside the pod. The gateway is the host, on whichever link.
+async fn configure(address: Ipv4Addr, cluster: Ipv4Net, has_docker_dns: bool) -> Result<(), LinkError> {
     let handle = connect().while_doing(|| "speak with the kernel".to_owned())?;
     let index = |name: &'static str| {
         let found = handle.link().get().match_name(name.to_owned()).execute();
@@ -156,7 +172,13 @@ async fn configure(address: Ipv4Addr, has_docker_dns: bool) -> Result<(), LinkEr
     add_addresses(&handle, link, [(address, AddressScope::Universe)]).await?;
     let route = || RouteMessageBuilder::<Ipv4Addr>::new().output_interface(link);
     let gateway = route().destination_prefix(GATEWAY, 32).scope(RouteScope::Link).build();
-    for route in [gateway, route().gateway(GATEWAY).build()] {
+    let to = |range: Ipv4Net| route().destination_prefix(range.network(), range.prefix_len());
+    // VPN containers such as gluetun admit only the networks of their link, so the cluster is one. Nothing there answers ARP, so two
+    // more specific routes lead it through the gateway.
+    let mut routes = vec![gateway, route().gateway(GATEWAY).build(), to(cluster).scope(RouteScope::Link).build()];
+    let halves = cluster.subnets(cluster.prefix_len() + 1).while_doing(|| format!("split {cluster}"))?;
+    routes.extend(halves.map(|half| to(half).gateway(GATEWAY).build()));
+    for route in routes {
         handle.route().add(route).execute().await.while_doing(|| "add its routes".to_owned())?;
     }
     if has_docker_dns {

@@ -2,6 +2,8 @@
 //!
 //! Each route to another node is there twice. In the main table it has a metric, so that a LAN with the same addresses wins for
 //! the host itself. What pods send is looked up in a table of ours first, so that they reach other nodes whatever the LAN is.
+//!
+//! What is sent to pods is looked up in the main table before the rules of a VPN, such as Tailscale's for an exit node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,7 +22,7 @@ use super::{ErrorContext as _, LinkError, alone};
 /// The main table's number.
 const MAIN: u32 = 254;
 /// One number for the pods' routing table, our routes' metric in the main table, and the priority of the rule that
-/// selects the pods' table. The rule for local pods comes one before it.
+/// selects the pods' table. The rule for local pods comes one before it, and the rule for traffic to pods one after it.
 const OURS: u32 = 5182;
 /// `1 << RTAX_MTU`. Older kernels heed a route's MTU for forwarded packets only if it is locked.
 const LOCK_MTU: u32 = 1 << 2;
@@ -37,13 +39,15 @@ struct Route {
     mtu: Option<u32>,
 }
 
-/// A routing rule: source, destination, priority and table.
+/// A routing rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Rule {
-    from: Ipv4Net,
+    from: Option<Ipv4Net>,
     to: Option<Ipv4Net>,
-    place: u32,
+    priority: u32,
     table: u32,
+    /// Whether the next rule decides instead of the table's default route.
+    skips_default_route: bool,
 }
 
 /// The routes of a plan. `pods` has the link of each pod's address.
@@ -70,9 +74,13 @@ fn wanted(plan: &Plan, device: u32, pods: &BTreeMap<Ipv4Addr, u32>) -> BTreeSet<
     away.chain(here).chain([nobody]).collect()
 }
 
-fn rules(plan: &Plan) -> [Rule; 2] {
-    let from = plan.node.subnet;
-    [Rule { from, to: Some(from), place: OURS - 1, table: MAIN }, Rule { from, to: None, place: OURS, table: OURS }]
+fn rules(plan: &Plan) -> [Rule; 3] {
+    let (subnet, cluster) = (Some(plan.node.subnet), Some(plan.node.cluster));
+    [
+        Rule { from: subnet, to: subnet, priority: OURS - 1, table: MAIN, skips_default_route: false },
+        Rule { from: subnet, to: None, priority: OURS, table: OURS, skips_default_route: false },
+        Rule { from: None, to: cluster, priority: OURS + 1, table: MAIN, skips_default_route: true },
+    ]
 }
 
 pub(super) async fn apply(
@@ -181,37 +189,48 @@ async fn apply_rules(handle: &Handle, wanted: &[Rule]) -> Result<(), LinkError> 
     let mut all = handle.rule().get(IpVersion::V4).execute();
     let mut there = Vec::new();
     while let Some(message) = all.try_next().await.while_doing(|| "list the routing rules of this host".to_owned())? {
-        if let Some(rule) = Rule::read(&message).filter(|rule| [OURS - 1, OURS].contains(&rule.place)) {
+        let rule = Rule::read(&message);
+        if (OURS - 1..=OURS + 1).contains(&rule.priority) && [MAIN, OURS].contains(&rule.table) {
             there.push((rule, message));
         }
     }
     for rule in wanted.iter().filter(|rule| there.iter().all(|(known, _)| known != *rule)) {
-        let mut request = handle.rule().add().v4().source_prefix(rule.from.addr(), rule.from.prefix_len());
+        let mut request = handle.rule().add().v4();
+        if let Some(from) = rule.from {
+            request = request.source_prefix(from.addr(), from.prefix_len());
+        }
         if let Some(to) = rule.to {
             request = request.destination_prefix(to.addr(), to.prefix_len());
         }
-        let request = request.priority(rule.place).table_id(rule.table).action(RuleAction::ToTable);
-        request.execute().await.while_doing(|| format!("add the routing rule {}", rule.place))?;
+        let mut request = request.priority(rule.priority).table_id(rule.table).action(RuleAction::ToTable);
+        request
+            .message_mut()
+            .attributes
+            .extend(rule.skips_default_route.then_some(RuleAttribute::SuppressPrefixLen(0)));
+        request.execute().await.while_doing(|| format!("add the routing rule {}", rule.priority))?;
     }
     for (rule, message) in there.into_iter().filter(|(rule, _)| !wanted.contains(rule)) {
-        handle.rule().del(message).execute().await.while_doing(|| format!("delete the routing rule {}", rule.place))?;
+        let deleted = handle.rule().del(message).execute().await;
+        deleted.while_doing(|| format!("delete the routing rule {}", rule.priority))?;
     }
     Ok(())
 }
 
 impl Rule {
-    fn read(message: &RuleMessage) -> Option<Self> {
+    fn read(message: &RuleMessage) -> Self {
         let range = |address: Ipv4Addr, length| Ipv4Net::new(address, length).ok();
-        let (mut from, mut to, mut place, mut table) = (None, None, 0, u32::from(message.header.table));
+        let table = u32::from(message.header.table);
+        let mut rule = Self { from: None, to: None, priority: 0, table, skips_default_route: false };
         for attribute in &message.attributes {
             match attribute {
-                RuleAttribute::Source(IpAddr::V4(address)) => from = range(*address, message.header.src_len),
-                RuleAttribute::Destination(IpAddr::V4(address)) => to = range(*address, message.header.dst_len),
-                RuleAttribute::Priority(number) => place = *number,
-                RuleAttribute::Table(number) => table = *number,
+                RuleAttribute::Source(IpAddr::V4(address)) => rule.from = range(*address, message.header.src_len),
+                RuleAttribute::Destination(IpAddr::V4(address)) => rule.to = range(*address, message.header.dst_len),
+                RuleAttribute::Priority(number) => rule.priority = *number,
+                RuleAttribute::Table(number) => rule.table = *number,
+                RuleAttribute::SuppressPrefixLen(0) => rule.skips_default_route = true,
                 _ => {}
             }
         }
-        Some(Self { from: from?, to, place, table })
+        rule
     }
 }
