@@ -155,6 +155,7 @@ impl Engine {
             ip: None,
             started_at_ms: wall_ms,
             before_boot: false,
+            has_sandbox_pids: false,
             devices: Vec::new(),
         };
         let sandbox = self.containers.entry(network.id.clone()).or_insert(Container { info, cpu_millis: 0 });
@@ -286,6 +287,7 @@ impl Engine {
             ip: Some("10.0.0.1".into()),
             started_at_ms: wall_ms,
             before_boot: false,
+            has_sandbox_pids: spec.joins_sandbox_pids(),
             devices: Vec::new(),
         };
         let cpu_millis = spec.cpu_request_millis.unwrap_or(0);

@@ -16,6 +16,10 @@ const BACK_OFF: &str = "BackOff";
 pub const NO_SANDBOX: &str = "FailedCreatePodSandBox";
 /// Kubernetes' reason for a container of which something is missing that it refers to, or makes no sense.
 pub const CONFIG_ERROR: &str = "CreateContainerConfigError";
+/// Kubernetes' reason for a container that was created and did not start.
+pub const RUN_ERROR: &str = "RunContainerError";
+/// Kubernetes' reason for a container whose program cannot be executed. A retry does not help.
+pub const START_ERROR: &str = "StartError";
 /// The reason of a container that starts after other workloads.
 pub const WAITS_FOR_DEPENDENCY: &str = "WaitingForDependency";
 /// The reason of a container whose device is not on its node, or not free.

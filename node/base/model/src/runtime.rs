@@ -17,7 +17,7 @@ pub mod storage;
 
 pub use self::extras::{Extras, TerminationMessage};
 pub use self::logins::Login;
-pub use self::probe::ProbeError;
+pub use self::probe::{ProbeAction, ProbeError};
 pub use self::security::Security;
 
 /// Identifies a container by pod uid, container name and attempt.
@@ -247,6 +247,14 @@ pub struct ContainerSpec {
     pub extras: Extras,
 }
 
+impl ContainerSpec {
+    /// See [`ContainerInfo::has_sandbox_pids`].
+    #[must_use]
+    pub fn joins_sandbox_pids(&self) -> bool {
+        self.pid_of.as_ref().is_some_and(|owner| *owner.container == *network::SANDBOX)
+    }
+}
+
 /// The image pull policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PullPolicy {
@@ -256,42 +264,6 @@ pub enum PullPolicy {
     IfNotPresent,
     /// Not at all.
     Never,
-}
-
-/// How a probe checks a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ProbeAction {
-    /// Run a command inside; exit code 0 is success.
-    Exec(Vec<String>),
-    /// HTTP GET; 200 to 399 is success, after redirects on the same host.
-    HttpGet {
-        /// Host to ask; `None`: the pod's own address.
-        host: Option<String>,
-        /// The port.
-        port: u16,
-        /// The path with its query.
-        path: String,
-        /// Whether to speak TLS (the certificate is not checked, as in Kubernetes).
-        https: bool,
-        /// Headers to send.
-        headers: Vec<(String, String)>,
-    },
-    /// Open a TCP connection.
-    TcpSocket {
-        /// Host to dial; `None`: the pod's own address.
-        host: Option<String>,
-        /// The port.
-        port: u16,
-    },
-    /// Ask the pod by gRPC's health protocol; the answer `SERVING` is success.
-    Grpc {
-        /// The port.
-        port: u16,
-        /// The service to ask about; empty: the server as a whole.
-        service: String,
-    },
-    /// The HEALTHCHECK of its image; an image without one succeeds.
-    ImageHealth,
 }
 
 /// A request to the runtime. Each is answered by exactly one matching [`RuntimeEvent`], on success or failure; the runtime applies its own
@@ -419,6 +391,9 @@ pub struct ContainerInfo {
     /// The attempt of the container whose network it has joined. Earlier releases did not note that.
     #[serde(default)]
     pub joined: Option<u32>,
+    /// Whether it has joined the PID namespace of its pod's sandbox.
+    #[serde(default)]
+    pub has_sandbox_pids: bool,
     /// The devices that it was created with.
     #[serde(default)]
     pub devices: Vec<crate::devices::Grant>,
@@ -487,7 +462,7 @@ pub enum RuntimeEvent {
     StartFailed {
         /// Which container.
         id: ContainerRef,
-        /// Kubernetes' reason: `CreateContainerError`, `RunContainerError`, `InvalidImageName`.
+        /// Kubernetes' reason: `CreateContainerError`, `RunContainerError`, `StartError`, `InvalidImageName`.
         reason: String,
         /// A human-readable reason.
         message: String,

@@ -306,7 +306,8 @@ impl DockerEngine {
             }
             if let Err(error) = docker.start_container(engine_id, None::<StartContainerOptions>).await {
                 drop(held.and_then(|spec| self.held.take(&spec.id)));
-                return Err(StartError::run(messages::of(&error)));
+                let failure = if messages::is_unexecutable(&error) { StartError::execute } else { StartError::run };
+                return Err(failure(messages::of(&error)));
             }
             found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skein_model::cause;
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{
     ContainerInfo, ContainerRef, ContainerSpec, Exit, Login, ProbeAction, ProbeError, PullPolicy, RuntimeEvent,
@@ -43,7 +44,12 @@ impl StartError {
 
     /// It was created and could not be run.
     pub(super) fn run(message: impl Into<String>) -> StartError {
-        StartError { reason: "RunContainerError", message: message.into() }
+        StartError { reason: cause::RUN_ERROR, message: message.into() }
+    }
+
+    /// Its program is missing, or cannot be executed.
+    pub(super) fn execute(message: impl Into<String>) -> StartError {
+        StartError { reason: cause::START_ERROR, message: message.into() }
     }
 }
 

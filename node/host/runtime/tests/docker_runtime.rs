@@ -189,7 +189,7 @@ async fn ports_and_probes_reach_the_pod_and_failures_are_explained() {
     assert_eq!(message, "port 8088 of this host is taken already");
     let (reason, message) =
         runtime.run_in_vain(ContainerSpec { command: vec!["foo".to_owned()], ..server("b3") }).await;
-    assert_eq!((reason.as_str(), message.as_str()), ("RunContainerError", "the image has no program \"foo\""));
+    assert_eq!((reason.as_str(), message.as_str()), ("StartError", "the image has no program \"foo\""));
     let (reason, message) = runtime.run_in_vain(ContainerSpec { image: "none:1".to_owned(), ..server("b4") }).await;
     assert!(reason == "CreateContainerError" && message.contains("\"none:1\" is not on this node"), "{message}");
     assert_eq!(runtime.list().await.len(), 2, "nothing is left of what failed");

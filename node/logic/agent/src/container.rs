@@ -187,6 +187,21 @@ impl Container {
         self.instances().any(Instance::ran_since_boot)
     }
 
+    /// Whether an attempt of it ran in its pod's current sandbox. A reboot ends every sandbox.
+    pub(super) fn ran_in_sandbox(&self) -> bool {
+        self.instances().any(|instance| instance.ran_since_boot() && !instance.is_of_earlier_sandbox)
+    }
+
+    /// Lets the pending start count as an attempt whose program could not be executed. Returns whether a start is pending.
+    pub(super) fn mark_unexecutable(&mut self) -> bool {
+        let Some(instance) = self.current.as_mut().filter(|instance| instance.state == State::Starting) else {
+            return false;
+        };
+        instance.is_unexecutable = true;
+        (self.restarts, self.ever_started) = (self.attempt, true);
+        true
+    }
+
     /// Switches to another image, regardless of earlier results.
     pub(super) fn change_image(&mut self) {
         self.has_image = false;

@@ -238,6 +238,7 @@ impl FakeRuntime {
             ip: Some(network.address.to_string()),
             started_at_ms,
             before_boot: false,
+            has_sandbox_pids: false,
             devices: Vec::new(),
         };
         self.containers.insert(network.id, info.clone());
@@ -289,6 +290,7 @@ impl FakeRuntime {
             ip: Some("10.1.0.1".into()),
             started_at_ms: wall_ms,
             before_boot: false,
+            has_sandbox_pids: spec.joins_sandbox_pids(),
             devices: spec.extras.devices.clone(),
         };
         self.containers.insert(spec.id.clone(), info.clone());

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use skein_gossip::Instant;
+use skein_model::cause::START_ERROR;
 use skein_model::devices::Grant;
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerState, Exit, RuntimeAction};
 use skein_model::status::Terminated;
@@ -54,6 +55,10 @@ pub(super) struct Instance {
     pub(super) grants: Vec<Grant>,
     /// Whether it is known to have been made since the machine was last started.
     pub(super) since_boot: bool,
+    /// Whether its pod has a newer sandbox than the one that it was made in. Only noted in pods with init containers.
+    pub(super) is_of_earlier_sandbox: bool,
+    /// Whether its program could not be executed.
+    pub(super) is_unexecutable: bool,
     /// The input that last changed it: a listing requested earlier is stale.
     pub(super) touched: u64,
     /// Its lifecycle hooks.
@@ -79,6 +84,8 @@ impl Instance {
             env_address: None,
             grants: Vec::new(),
             since_boot: true,
+            is_of_earlier_sandbox: false,
+            is_unexecutable: false,
             touched: ctx.seq,
             hooks: Hooks::default(),
             killed_at: Instant::ZERO,
@@ -217,6 +224,7 @@ impl Instance {
     pub(super) fn terminated(&self) -> Option<Terminated> {
         let exit = self.exit()?;
         let reason = match exit {
+            _ if self.is_unexecutable => START_ERROR,
             // The kernel may have killed a non-essential process.
             Exit { code: Some(0), .. } => "Completed",
             Exit { oom_killed: true, .. } => OOM_KILLED,

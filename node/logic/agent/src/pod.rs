@@ -8,16 +8,13 @@ use skein_gossip::Instant;
 use skein_model::cause;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::pod::{self as model, EphemeralContainer, PodSpec, PodTemplateSpec, RestartPolicy};
-use skein_model::objects::source::Sources;
-use skein_model::runtime::{Capacity, ContainerInfo, ContainerRef, Exit, RuntimeAction};
+use skein_model::runtime::{ContainerInfo, ContainerRef, Exit};
 use skein_model::status::{Event, PodStatus};
 
+use super::Context;
 use super::container::{Container, MustEnd, Standing};
-use super::environment::PodFields;
 use super::instance::Instance;
-use super::spec::{SpecInput, container_spec};
 use super::volumes::Volumes;
-use super::{AgentConfig, Context};
 
 mod deadline;
 mod ephemeral;
@@ -30,6 +27,7 @@ mod network;
 mod report;
 mod results;
 mod sidecars;
+mod start;
 mod storage;
 mod waits;
 
@@ -119,7 +117,7 @@ pub(super) struct Pod {
     is_halted: bool,
     /// Whether it held its lease when that was last logged.
     logged_lease: Option<bool>,
-    /// Whether none of its containers has run since the machine was last started, as far as was found.
+    /// Whether its init containers had to run again, since its sandbox was replaced.
     again: bool,
     /// The grace period from the delete request, which overrides the pod's own.
     pub(super) given_grace: Option<Duration>,
@@ -297,7 +295,8 @@ impl Pod {
             }
         } else if self.admission == Admission::Admitted {
             let has_network = self.prepare_network(ctx);
-            let may_start = self.prepare_volumes(ctx) && has_network;
+            let is_clear = self.stop_containers_of_earlier_sandboxes(ctx);
+            let may_start = self.prepare_volumes(ctx) && has_network && is_clear;
             self.step_sidecars(may_start, ctx);
             match self.turn() {
                 Turn::Init(n) => self.advance(At::Init(n), may_start, ctx),
@@ -324,16 +323,6 @@ impl Pod {
             self.ip.clone_from(ip);
         }
         self.event(false, "Started", format!("Started container {}", info.id.container), ctx);
-    }
-
-    pub(super) fn start_failed(&mut self, id: &ContainerRef, reason: String, message: String, ctx: &mut Context<'_>) {
-        if network::is_sandbox(id) {
-            return self.network_failed(&message, ctx);
-        }
-        let text = cause::not_started(&reason, &message);
-        if self.container_mut(id).is_some_and(|container| container.start_failed(reason, message, ctx)) {
-            self.event(true, "Failed", text, ctx);
-        }
     }
 
     pub(super) fn exited(&mut self, id: &ContainerRef, exit: Exit, ctx: &mut Context<'_>) {
@@ -433,96 +422,6 @@ impl Pod {
         if instance.is_busy() && container.must_end == Some(MustEnd::Changed) {
             let message = format!("Container {} definition changed, will be restarted", container.name);
             self.event(false, "Killing", message, ctx);
-        }
-    }
-
-    fn start(&mut self, at: At, ctx: &mut Context<'_>) {
-        let Some(template) = self.template.clone() else { return };
-        let Some(spec) = self.spec_of(at) else { return };
-        let Some(network_of) = self.network_for(at, template.spec.host_network) else { return };
-        let name = self.at(at).name.clone();
-        let attempt = self.at(at).next_attempt();
-        // An exited instance frees its number only when removed.
-        let another = |instance: &Instance| {
-            instance.id.container == name && (!instance.has_ended() || instance.id.attempt == attempt)
-        };
-        if !ctx.may_start() || self.leftovers.iter().any(another) || !self.has_image(at, ctx) || !ctx.has_lease() {
-            return;
-        }
-        if self.process_sidecar(at).is_some_and(|sidecar| sidecar.joinable().is_none()) {
-            return;
-        }
-        let pid_of = match self.target_of(at) {
-            Ok(target) => target,
-            Err(why) => return self.misconfigured(at, why, ctx),
-        };
-        let Ok(grants) = self.choose_devices(at, ctx) else { return };
-        let id = ContainerRef { uid: self.identity.uid.clone(), container: name, attempt };
-        let joined = network_of.as_ref().map(|first| first.attempt);
-        let wish = SpecInput {
-            id: id.clone(),
-            slot: &self.identity.slot_text,
-            write: &self.identity.write_label,
-            container: &spec,
-            pid_of,
-            holds_network: network_of.is_none() && self.publishes_ports(at, template.spec.host_network),
-            has_names: ctx.addresses.is_on(),
-            network_of,
-            grants,
-        };
-        match container_spec(wish, &self.fields(&template, ctx)) {
-            Ok(spec) => {
-                let mut starting = Instance::starting(id, joined, ctx);
-                starting.env_address = self.env_address(at);
-                starting.grants.clone_from(&spec.extras.devices);
-                let replaced = self.at_mut(at).begin(starting);
-                self.leftovers.extend(replaced);
-                ctx.act(RuntimeAction::Start(Box::new(spec)));
-            }
-            Err(message) => self.misconfigured(at, message, ctx),
-        }
-    }
-
-    /// It cannot start yet. It is stepped again if the missing configuration arrives.
-    fn misconfigured(&mut self, at: At, message: String, ctx: &mut Context<'_>) {
-        let waiting = (cause::CONFIG_ERROR.to_owned(), message);
-        if self.at(at).waiting != waiting {
-            self.event(true, "Failed", cause::not_started(&waiting.0, &waiting.1), ctx);
-            self.at_mut(at).waiting = waiting;
-        }
-    }
-
-    fn fields<'a>(&'a self, template: &'a PodTemplateSpec, ctx: &'a Context<'_>) -> PodFields<'a> {
-        let fields = self.fields_with(template, ctx.config, ctx.capacity, &ctx.sources);
-        PodFields { links: Some(&ctx.addresses.links), ..fields }
-    }
-
-    fn fields_with<'a>(
-        &'a self,
-        template: &'a PodTemplateSpec,
-        config: &'a AgentConfig,
-        capacity: &'a Capacity,
-        sources: &'a Sources,
-    ) -> PodFields<'a> {
-        let host_ip = config.node_address.as_str();
-        let own = if template.spec.host_network { host_ip } else { self.ip.as_str() };
-        // In a network of its own a pod's loopback is not its node's.
-        let on_host = template.spec.host_network || capacity.runtime_version.starts_with(PROCESS_RUNTIME);
-        let api = config.api.filter(|api| on_host || !api.ip().is_loopback());
-        // In the pod network it is a Service like others.
-        let api = self.network.api.filter(|_| config.api.is_some()).or(api);
-        PodFields {
-            name: &self.identity.name,
-            namespace: &self.identity.namespace,
-            uid: &self.identity.uid,
-            node_name: &config.node_name,
-            host_ip,
-            pod_ip: Some(own).filter(|ip| !ip.is_empty()),
-            template,
-            sources,
-            capacity,
-            api,
-            links: None,
         }
     }
 

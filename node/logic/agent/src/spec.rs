@@ -49,6 +49,7 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
         sysctls: if wish.network_of.is_none() { pod.template.spec.sysctls() } else { BTreeMap::new() },
         devices: wish.grants,
         oom_score_adj: Some(oom_score_adj(container, pod)),
+        is_compose_service: pod.template.is_from_compose(),
         termination: (!container.termination_message_path.is_empty()).then(|| TerminationMessage {
             path: format!("/{}", container.termination_message_path.trim_start_matches('/')),
             falls_back_to_log: container.termination_message_policy == "FallbackToLogsOnError",

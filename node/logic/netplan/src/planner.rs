@@ -23,6 +23,7 @@ use super::service::{ServiceSpec, ServiceType};
 use super::subnet::{ClusterRange, Subnets, address_of_node};
 
 mod addresses;
+mod terminating;
 
 pub use self::addresses::Connectivity;
 
@@ -94,6 +95,8 @@ pub struct Attached {
     pub uid: String,
     /// Its address.
     pub address: Ipv4Addr,
+    /// Whether it is being stopped.
+    pub is_terminating: bool,
     /// The host ports forwarded to it.
     pub host_ports: Vec<HostPort>,
     /// Its DNS search domains.
@@ -139,6 +142,8 @@ pub struct Sources<'a> {
     pub endpoints: &'a Endpoints,
     /// The network policies.
     pub policies: &'a Policies,
+    /// The policies of the last plan.
+    pub last_policies: &'a [plan::Policy],
     /// Who has which port and address in the cluster.
     pub exposure: &'a Exposure,
     /// What came of the last plan.
@@ -225,7 +230,9 @@ impl NetworkPlanner {
         });
         let peers = from.members.iter().filter_map(|(id, status)| peer(from, id, status));
         let peers: Vec<Peer> = peers.take(PEERS_LIMIT).collect();
-        let policies = from.policies.of_node(from.node_name, from.endpoints, &visitors(from, &peers));
+        let mut policies = from.policies.of_node(from.node_name, from.endpoints, &visitors(from, &peers));
+        let terminating = from.pods.iter().filter(|pod| pod.is_terminating).map(|pod| pod.address).collect();
+        policies.extend(terminating::kept_policies(from.last_policies, &policies, &terminating));
         let plan = Plan {
             node: plan::Node {
                 address: address_of_node(&subnet),
@@ -377,6 +384,7 @@ mod tests {
             name: name("print"),
             uid: "print".to_owned(),
             address,
+            is_terminating: false,
             host_ports: vec![port],
             search: Vec::new(),
             upstreams: Vec::new(),
@@ -440,6 +448,7 @@ mod tests {
             pods: vec![older_pod()],
             endpoints: &endpoints,
             policies: &Policies::default(),
+            last_policies: &[],
             connectivity: None,
             proxied: &BTreeSet::new(),
             api: None,

@@ -23,6 +23,8 @@ pub struct Extras {
     pub termination: Option<TerminationMessage>,
     /// What its pod's class adds to its chance of being killed when memory runs out, from -1000 to 1000. The engine option overrides it.
     pub oom_score_adj: Option<i64>,
+    /// Whether it belongs to a Compose service, which gets Docker's CPU weight instead of the kubelet's.
+    pub is_compose_service: bool,
 }
 
 /// Where the message of a container that has ended comes from.
@@ -35,10 +37,10 @@ pub struct TerminationMessage {
 }
 
 impl Extras {
-    /// Whether it asks for nothing. All containers ask for a termination message and an OOM score, and run as well without.
+    /// Whether it asks for nothing. All containers ask for a termination message, an OOM score and a weight, and run as well without.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        *self
-            == Extras { termination: self.termination.clone(), oom_score_adj: self.oom_score_adj, ..Extras::default() }
+        let Extras { termination, oom_score_adj, is_compose_service, .. } = self.clone();
+        *self == Extras { termination, oom_score_adj, is_compose_service, ..Extras::default() }
     }
 }

@@ -1,6 +1,42 @@
-//! Why a probe or a hook did not succeed.
+//! What a probe or a hook does, and why it did not succeed.
 
 use serde::{Deserialize, Serialize};
+
+/// How a probe checks a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProbeAction {
+    /// Run a command inside; exit code 0 is success.
+    Exec(Vec<String>),
+    /// HTTP GET; 200 to 399 is success, after redirects on the same host.
+    HttpGet {
+        /// Host to ask; `None`: the pod's own address.
+        host: Option<String>,
+        /// The port.
+        port: u16,
+        /// The path with its query.
+        path: String,
+        /// Whether to speak TLS (the certificate is not checked, as in Kubernetes).
+        https: bool,
+        /// Headers to send.
+        headers: Vec<(String, String)>,
+    },
+    /// Open a TCP connection.
+    TcpSocket {
+        /// Host to dial; `None`: the pod's own address.
+        host: Option<String>,
+        /// The port.
+        port: u16,
+    },
+    /// Ask the pod by gRPC's health protocol; the answer `SERVING` is success.
+    Grpc {
+        /// The port.
+        port: u16,
+        /// The service to ask about; empty: the server as a whole.
+        service: String,
+    },
+    /// The HEALTHCHECK of its image; an image without one succeeds.
+    ImageHealth,
+}
 
 /// Each has a message for the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -55,6 +55,7 @@ impl Engine for Slow {
             ip: None,
             started_at_ms: 1,
             before_boot: false,
+            has_sandbox_pids: false,
             devices: Vec::new(),
         })
     }

@@ -21,6 +21,8 @@ pub(super) const LABEL_IMAGE: &str = "skein.dev/image";
 const LABEL_WRITE: &str = "skein.dev/write";
 /// The attempt of the container whose network it has joined.
 const LABEL_JOINED: &str = "skein.dev/joined";
+/// Set if it has joined the PID namespace of its sandbox.
+const LABEL_SANDBOX_PIDS: &str = "skein.dev/sandbox-pids";
 /// The boot id at the container's creation.
 const LABEL_BOOT: &str = "skein.dev/boot";
 const LABEL_POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
@@ -82,7 +84,8 @@ impl NodeLabels {
             (LABEL_POD_NAME, &spec.pod),
         ];
         let joined = spec.network_of.as_ref().map(|holder| (LABEL_JOINED.to_owned(), holder.attempt.to_string()));
-        labels.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).chain(joined).collect()
+        let labels = labels.into_iter().chain(spec.joins_sandbox_pids().then_some((LABEL_SANDBOX_PIDS, "true")));
+        labels.map(|(name, value)| (name.to_owned(), value.to_owned())).chain(joined).collect()
     }
 }
 
@@ -147,13 +150,20 @@ fn host_config(spec: &ContainerSpec, network_of: Option<&str>, bindings: PortMap
         // Not `nano_cpus`: with it engines refuse more than the machine has, which Kubernetes allows.
         cpu_period: quota.map(|_| CPU_PERIOD_US),
         cpu_quota: quota,
-        // The kernel's shares: 1024 for a core, at least 2.
-        cpu_shares: spec.cpu_request_millis.map(|millis| signed(millis.saturating_mul(1024) / 1000).clamp(2, 262_144)),
+        cpu_shares: cpu_shares(spec),
         memory,
         // The same limit with swap: a container over it is killed, not swapped.
         memory_swap: memory,
         ..privileges(spec, network_of)
     }
+}
+
+/// The weight when CPUs are busy: 1024 for each requested core and at least 2, as the kubelet sets it. A Compose service has at least the
+/// engine's default, as under Docker. `None` is that default.
+fn cpu_shares(spec: &ContainerSpec) -> Option<i64> {
+    const SHARES_PER_CORE: u64 = 1024;
+    let shares = (spec.cpu_request_millis.unwrap_or(0).saturating_mul(SHARES_PER_CORE) / 1000).clamp(2, 262_144);
+    (!spec.extras.is_compose_service || shares > SHARES_PER_CORE).then_some(shares.cast_signed())
 }
 
 fn hostname(name: &str) -> String {
@@ -245,6 +255,7 @@ pub(super) fn info(owner: &NodeLabels, found: &ContainerInspectResponse, ip: Opt
         write: label(LABEL_WRITE),
         before_boot: state != ContainerState::Running && boot::is_before(&label(LABEL_BOOT), &owner.boot),
         joined: label(LABEL_JOINED).parse().ok(),
+        has_sandbox_pids: !label(LABEL_SANDBOX_PIDS).is_empty(),
         devices: extras::grants(config.labels.as_ref()),
         ip: ip.filter(|_| state == ContainerState::Running),
         state,
@@ -304,7 +315,7 @@ pub(super) mod tests {
     use super::*;
     use bollard::models::ContainerConfig;
     use skein_model::runtime::network::SANDBOX;
-    use skein_model::runtime::{Port, Security};
+    use skein_model::runtime::{Extras, Port, Security};
 
     fn owner() -> NodeLabels {
         NodeLabels { cluster: "c".to_owned(), node: "n".to_owned(), boot: "b".to_owned() }
@@ -468,5 +479,17 @@ pub(super) mod tests {
         };
         assert_eq!(joins(SANDBOX, false).as_deref(), Some("container:id"));
         assert_eq!((joins("web", false), joins(SANDBOX, true).as_deref()), (None, Some("host")));
+    }
+
+    #[test]
+    fn a_cpu_request_never_lowers_the_weight() {
+        let shares = |cpu_request_millis, is_compose_service| {
+            let extras = Extras { is_compose_service, ..Extras::default() };
+            let spec = ContainerSpec { cpu_request_millis, extras, ..spec() };
+            create_body(&owner(), &spec, None).host_config.unwrap().cpu_shares
+        };
+        let requests = [None, Some(100), Some(2000)];
+        assert_eq!(requests.map(|millis| shares(millis, false)), [Some(2), Some(102), Some(2048)]);
+        assert_eq!(requests.map(|millis| shares(millis, true)), [None, None, Some(2048)]);
     }
 }

@@ -132,6 +132,7 @@ impl Deferred {
             ip: Some(address.to_string()),
             started_at_ms: 0,
             before_boot: false,
+            has_sandbox_pids: false,
             joined: None,
             devices: Vec::new(),
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, ResourcesUlimits};
+use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HealthConfig, HostConfig, ResourcesUlimits};
 use skein_model::devices::{self, Grant};
 use skein_model::runtime::Extras;
 use skein_model::runtime::extras::EngineOptions;
@@ -22,6 +22,10 @@ pub(super) fn apply(extras: &Extras, mut body: ContainerCreateBody) -> Container
         labels.entry(name.clone()).or_insert_with(|| value.clone());
     }
     body.user = extras.engine.user.clone().or(body.user);
+    if !extras.engine.image_healthcheck {
+        // Nothing reads the image's check then, but the engine would run it and call the container unhealthy.
+        body.healthcheck = Some(HealthConfig { test: Some(vec!["NONE".to_owned()]), ..HealthConfig::default() });
+    }
     body.stop_signal.clone_from(&extras.stop_signal);
     body.host_config = body.host_config.map(|host| with_devices(extras, with_options(extras, host)));
     body
@@ -153,5 +157,14 @@ mod tests {
         assert_eq!((&host["Devices"], &host["GroupAdd"]), (&json!([file]), &json!(["5", "20"])));
         let request = json!({"Driver": "nvidia", "DeviceIDs": ["0", "1"], "Capabilities": [["gpu"]]});
         assert_eq!((&host["DeviceRequests"], &host["Privileged"]), (&json!([request]), &json!(null)));
+    }
+
+    #[test]
+    fn the_images_healthcheck_runs_only_if_it_is_used() {
+        let test = |image_healthcheck| {
+            let engine = EngineOptions { image_healthcheck, ..EngineOptions::default() };
+            apply(&Extras { engine, ..Extras::default() }, body()).healthcheck.and_then(|check| check.test)
+        };
+        assert_eq!((test(true), test(false)), (None, Some(vec!["NONE".to_owned()])));
     }
 }

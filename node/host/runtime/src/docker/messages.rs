@@ -104,17 +104,8 @@ fn plain(message: &str) -> String {
     if let Some(port) = taken_port(message) {
         return format!("port {port} of this host is taken already");
     }
-    if let Some(program) = between(message, "exec: \"", "\"") {
-        if message.contains("not found in $PATH") || message.contains("no such file or directory") {
-            return format!("the image has no program \"{program}\"");
-        }
-        if message.contains("permission denied") {
-            return format!("the program \"{program}\" of the image may not be executed");
-        }
-    }
-    // As crun has it.
-    if let Some(program) = between(message, "executable file `", "` not found") {
-        return format!("the image has no program \"{program}\"");
+    if let Some(why) = unexecutable_program(message) {
+        return why;
     }
     // What is mounted is always there, on this host.
     if let Some((_, path)) = message.split_once("bind source path does not exist: ") {
@@ -127,6 +118,25 @@ fn plain(message: &str) -> String {
     }
     let root_cause = message.rsplit("caused: ").next().unwrap_or(message);
     cut(root_cause.trim().trim_end_matches(": unknown"))
+}
+
+/// Whether a start failed because the image lacks the program, or cannot execute it.
+pub(crate) fn is_unexecutable(error: &Error) -> bool {
+    matches!(error, Error::DockerResponseServerError { message, .. } if unexecutable_program(message).is_some())
+}
+
+fn unexecutable_program(message: &str) -> Option<String> {
+    if let Some(program) = between(message, "exec: \"", "\"") {
+        if message.contains("not found in $PATH") || message.contains("no such file or directory") {
+            return Some(format!("the image has no program \"{program}\""));
+        }
+        if message.contains("permission denied") {
+            return Some(format!("the program \"{program}\" of the image may not be executed"));
+        }
+    }
+    // As crun has it.
+    between(message, "executable file `", "` not found")
+        .map(|program| format!("the image has no program \"{program}\""))
 }
 
 /// The host port in a "port in use" error. The wording varies by engine version, but the host's address and port always

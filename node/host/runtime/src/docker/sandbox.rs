@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, HostConfig};
 use bollard::query_parameters::CreateContainerOptions;
-use skein_model::runtime::network::{PodNetwork, SANDBOX};
+use nix::net::if_::if_nametoindex;
+use skein_model::runtime::network::{PodNetwork, SANDBOX, pod_link_name};
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Extras, Security};
 use tokio::time::sleep;
 
@@ -28,6 +29,9 @@ use super::{DockerEngine, deferred, installed, messages, pause};
 const LABEL_ADDRESS: &str = "skein.dev/address";
 /// As for a kubelet: when memory runs out, a sandbox outlasts every container, which would lose its network with it.
 const OOM_SCORE_ADJ: i64 = -998;
+/// The user and group of Kubernetes' pause container. Containers that share its PID namespace must not change its files through `/proc`,
+/// since the daemon writes there.
+const USER: u32 = 65_535;
 /// The interval and number of polls for a process that the engine reports as started.
 const APPEARS_EVERY: Duration = Duration::from_millis(5);
 const APPEARS_TRIES: u32 = 1000;
@@ -43,18 +47,30 @@ pub(super) fn address(found: &ContainerInspectResponse) -> Option<String> {
     let made_for = labels.get(LABEL_ADDRESS).cloned().or_else(|| deferred::first_address(found))?;
     let pid = found.state.as_ref().and_then(|state| state.pid).unwrap_or(0);
     let table = fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).unwrap_or_default();
-    Some(own_address(&table).map_or(made_for, |address| address.to_string()))
+    let Ok(first) = made_for.parse() else { return Some(made_for) };
+    let has_link = |address| if_nametoindex(pod_link_name(address).as_str()).is_ok();
+    Some(own_address(&local_addresses(&table), first, has_link).to_string())
 }
 
-/// A network namespace's first non-loopback address, parsed from its `fib_trie` routing table.
-fn own_address(table: &str) -> Option<Ipv4Addr> {
+/// A pod's address among those of its namespace, where a VPN adds others. It is the first one, unless the node has moved to another
+/// subnet; then the name of the pod's link on the host has the new one.
+fn own_address(local: &[Ipv4Addr], first: Ipv4Addr, has_link: impl Fn(Ipv4Addr) -> bool) -> Ipv4Addr {
+    if local.contains(&first) {
+        return first;
+    }
+    local.iter().copied().find(|address| has_link(*address)).unwrap_or(first)
+}
+
+/// A network namespace's non-loopback addresses, parsed from its `fib_trie` routing table.
+fn local_addresses(table: &str) -> Vec<Ipv4Addr> {
     let mut last = None;
-    table.lines().map(str::trim).find_map(|line| {
+    let local = table.lines().map(str::trim).filter_map(|line| {
         if let Some(address) = line.strip_prefix("|-- ") {
             last = address.parse::<Ipv4Addr>().ok();
         }
         last.filter(|address| line == "/32 host LOCAL" && !address.is_loopback())
-    })
+    });
+    local.collect()
 }
 
 /// Whether a process is a pod's sandbox. The pid may have been reused, or belong to a remote engine.
@@ -119,7 +135,12 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
         host_aliases: network.hosts.clone(),
         dns: Some(network.dns.clone()),
         mounts: Vec::new(),
-        security: Security { drop_capabilities: vec!["ALL".to_owned()], ..Security::default() },
+        security: Security {
+            user: Some(USER),
+            group: Some(USER),
+            drop_capabilities: vec!["ALL".to_owned()],
+            ..Security::default()
+        },
         extras: Extras { sysctls: network.sysctls.clone(), ..Extras::default() },
     }
 }
@@ -344,8 +365,8 @@ mod tests {
     fn its_address_is_what_the_kernel_reports_and_before_that_what_it_was_made_for() {
         let table = "Main:\n  +-- 0.0.0.0/0 3 0 5\n     |-- 0.0.0.0\n        /0 universe UNICAST\n     +-- 127.0.0.0/8 2 0 2\n        \
             |-- 127.0.0.1\n           /32 host LOCAL\n     |-- 169.254.1.1\n        /32 link UNICAST\n     |-- 10.160.7.9\n        /32 host LOCAL\n";
-        assert_eq!(own_address(table), Some(Ipv4Addr::new(10, 160, 7, 9)));
-        assert_eq!(own_address("odd\n |-- 127.0.0.1\n /32 host LOCAL\n"), None);
+        assert_eq!(local_addresses(table), [Ipv4Addr::new(10, 160, 7, 9)]);
+        assert!(local_addresses("odd\n |-- 127.0.0.1\n /32 host LOCAL\n").is_empty());
         let labels = Some([(LABEL_ADDRESS.to_owned(), "10.160.7.2".to_owned())].into());
         let config = Some(ContainerConfig { labels, ..ContainerConfig::default() });
         let found = ContainerInspectResponse { config, ..ContainerInspectResponse::default() };
@@ -374,5 +395,13 @@ mod tests {
         assert!(!holds(pid, "01234567-89ab") && !holds(0, "60"));
         pause.kill().unwrap();
         pause.wait().unwrap();
+    }
+
+    #[test]
+    fn a_vpns_address_is_not_the_pods() {
+        let [vpn, first, moved] = [[10, 8, 0, 1], [10, 160, 7, 2], [10, 160, 9, 2]].map(Ipv4Addr::from);
+        assert_eq!(own_address(&[vpn, first], first, |_| false), first);
+        assert_eq!(own_address(&[vpn, moved], first, |address| address == moved), moved);
+        assert_eq!(own_address(&[vpn], first, |_| false), first);
     }
 }

@@ -282,6 +282,7 @@ pub(crate) fn info(record: &Record, started: Option<&Started>, ended: Option<&En
         image_id: String::new(),
         ip: record.ip.clone(),
         started_at_ms: started.map_or(0, |started| started.started_at_ms),
+        has_sandbox_pids: false,
         before_boot: ended.is_some() && started.is_some_and(|started| boot::is_before(&started.boot, &boot::id())),
         devices: Vec::new(),
     }

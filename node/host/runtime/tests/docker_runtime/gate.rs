@@ -202,7 +202,7 @@ async fn a_program_behind_a_gate_runs_as_it_does_in_a_sandbox() {
             );
             assert_eq!(containers(&engine, &uid), [SANDBOX]);
         }
-        assert!(errors[0].0 == "RunContainerError" && errors[0].1.contains(program), "{errors:?}");
+        assert!(errors[0].0 == "StartError" && errors[0].1.contains(program), "{errors:?}");
         assert_eq!(errors[0], errors[1]);
     }
     runtime.clean_up().await;

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use skein_model::runtime::network::{Dns, PodNetwork, SANDBOX};
+use skein_model::runtime::network::{Dns, PodNetwork, SANDBOX, pod_link_name};
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ProbeAction, RuntimeAction, RuntimeEvent};
 use skein_runtime::{DockerClient, LinkRequest, LogOptions, RuntimeConfig, RuntimeHandle, StdStreams};
 use tokio::sync::mpsc;
@@ -31,15 +31,18 @@ async fn link(mut asked: mpsc::Receiver<LinkRequest>, runtime: RuntimeHandle) {
         let address = addresses.next().unwrap();
         let namespace = runtime.network_namespace(&request.uid).unwrap().display().to_string();
         let pid = namespace.split('/').nth(2).unwrap().to_owned();
-        let _ = Command::new("ip").args(["link", "del", "skp1"]).output();
+        let name = pod_link_name(address.parse().unwrap());
+        let _ = Command::new("ip").args(["link", "del", &pod_link_name(ADDRESSES[0].parse().unwrap())]).output();
         let here = [
-            format!("link add skp1 type veth peer name eth0 netns {pid}"),
-            "addr add 169.254.1.1/32 dev skp1".to_owned(),
-            "link set skp1 up".to_owned(),
-            format!("route add {address} dev skp1"),
+            format!("link add {name} type veth peer name eth0 netns {pid}"),
+            format!("addr add 169.254.1.1/32 dev {name}"),
+            format!("link set {name} up"),
+            format!("route add {address} dev {name}"),
         ];
         let there = [
             format!("addr add {address}/32 dev eth0"),
+            // As a VPN container adds one.
+            "addr add 10.8.0.1/32 dev eth0".to_owned(),
             "link set eth0 up".to_owned(),
             "route add 169.254.1.1 dev eth0".to_owned(),
             "route add default via 169.254.1.1".to_owned(),

@@ -43,14 +43,20 @@ impl Pod {
         (0..self.ephemeral.len()).for_each(|n| self.advance(At::Ephemeral(n), may_start, ctx));
     }
 
-    /// Whether its containers see each other's processes. The first one's come first: when it ends, the kernel ends the others.
+    /// Whether its containers see each other's processes.
     pub(super) fn shares_processes(&self) -> bool {
         self.template.as_ref().is_some_and(|template| template.spec.share_process_namespace && !template.spec.host_pid)
     }
 
+    /// Whether they share the PID namespace of the first container, since no sandbox holds it. When that container ends, the kernel ends
+    /// the others.
+    pub(super) fn shares_first_containers_processes(&self) -> bool {
+        self.shares_processes() && (!self.network.exists() || self.network.has_container_pids)
+    }
+
     /// A container ended. Those that share its processes end with it, and start again with it at once: that is no fault of theirs.
     pub(super) fn ended_beside(&mut self, ended: &str) {
-        if !self.shares_processes() {
+        if !self.shares_first_containers_processes() {
             return;
         }
         let from = self.sidecars().next().unwrap_or(self.init.len());
@@ -65,13 +71,17 @@ impl Pod {
 
     /// Whose processes a container sees beside its own; an error if that one does not run.
     pub(super) fn target_of(&self, at: At) -> Result<Option<ContainerRef>, String> {
+        let joins_sandbox = self.shares_processes() && !self.shares_first_containers_processes();
         let shared = || {
+            if joins_sandbox {
+                return self.network.sandbox().cloned();
+            }
             let first = self.process_sidecar(at).or(self.containers.first());
             let first = first.filter(|_| self.shares_processes())?.current.as_ref();
             first.filter(|first| first.is_running()).map(|first| first.id.clone())
         };
         match at {
-            At::Init(_) | At::Main(0) if self.process_sidecar(at).is_none() => return Ok(None),
+            At::Init(_) | At::Main(0) if !joins_sandbox && self.process_sidecar(at).is_none() => return Ok(None),
             At::Init(_) | At::Main(_) => return Ok(shared()),
             At::Ephemeral(_) => {}
         }

@@ -48,7 +48,7 @@ impl Pod {
         }
         // The pause container is not one of the pod's containers.
         let sandboxes = attempts.remove(SANDBOX).unwrap_or_default();
-        self.resume_network(sandboxes, ctx);
+        self.resume_network(sandboxes, found, ctx);
         let running: Vec<&ContainerInfo> = found.iter().filter(|info| info.state == ContainerState::Running).collect();
         let has_lost_address = !self.ip.is_empty() && running.iter().all(|info| info.ip.is_none());
         self.network.adoption_fault = if running.is_empty() {
@@ -80,9 +80,7 @@ impl Pod {
             self.resume_container(at, &of_it, known, ctx);
         }
         self.leftovers.extend(attempts.into_values().flatten().map(|info| Instance::found(info, ctx)));
-        self.note_networks();
-        self.compare_images();
-        self.begin_again();
+        self.compare_with_template();
         if !found.is_empty() {
             self.admission = Admission::Admitted;
         }
@@ -117,8 +115,16 @@ impl Pod {
                 container.learn(spec, policy);
             }
         }
+        self.compare_with_template();
+    }
+
+    /// Finds out which of the adopted containers must run again.
+    fn compare_with_template(&mut self) {
         self.note_networks();
         self.compare_images();
+        if let Some(attempt) = self.network.sandbox().map(|sandbox| sandbox.attempt) {
+            self.initialize_sandbox(|instance| instance.joined.is_none_or(|joined| joined == attempt));
+        }
         self.begin_again();
     }
 

@@ -1,4 +1,7 @@
 //! Pod initialisation: volumes, then init containers in order.
+//!
+//! Init containers run once in each sandbox, before any container starts there. Their routes, firewall rules and shared memory end with
+//! the sandbox, and a pod may rely on those to guard it.
 
 use std::sync::Arc;
 
@@ -6,7 +9,8 @@ use skein_model::objects::pod::{PodTemplateSpec, RestartPolicy};
 
 use super::{Admission, Pod};
 use crate::Context;
-use crate::container::Container;
+use crate::container::{Container, MustEnd};
+use crate::instance::Instance;
 use crate::volumes::Ready;
 
 /// Whose turn it is.
@@ -42,20 +46,47 @@ impl Pod {
             return self.init[n].finished() == Some(true);
         }
         // A sidecar that is restarted holds up nothing that has begun after it.
-        let has_begun = |later: &Container| later.is_active() || later.ran_since_boot();
+        let has_begun = |later: &Container| later.is_active() || later.ran_in_sandbox();
         self.init[n].has_started()
             || self.init[n + 1..].iter().any(|later| has_begun(later) || later.finished() == Some(false))
             || self.containers.iter().any(has_begun)
     }
 
-    /// The pod was found. If none of its containers ran since the machine was last started, all its init containers run
-    /// again, as with a kubelet that finds the pod's sandbox gone: what they filled may have been in memory.
+    /// Has the init containers run again, unless a container has run in the current sandbox.
     pub(super) fn begin_again(&mut self) {
-        if self.template.is_none() || self.containers.iter().any(Container::ran_since_boot) {
+        if self.template.is_none() || self.containers.iter().any(Container::ran_in_sandbox) {
             return;
         }
         self.again = true;
-        self.init.iter_mut().filter(|container| !container.ran_since_boot()).for_each(Container::redo);
+        self.init.iter_mut().filter(|container| !container.ran_in_sandbox()).for_each(Container::redo);
+    }
+
+    /// The pod gets a new sandbox, or was found with one. `is_current` says whether an attempt was made in that sandbox.
+    pub(super) fn initialize_sandbox(&mut self, is_current: impl Fn(&Instance) -> bool) {
+        if self.init.is_empty() {
+            return;
+        }
+        let containers = self.init.iter_mut().chain(&mut self.containers);
+        let instances = containers.flat_map(|container| container.current.iter_mut().chain(&mut container.previous));
+        let earlier: Vec<&mut Instance> = instances.filter(|instance| !is_current(instance)).collect();
+        if earlier.is_empty() {
+            return;
+        }
+        earlier.into_iter().for_each(|instance| instance.is_of_earlier_sandbox = true);
+        self.begin_again();
+    }
+
+    /// Stops what still runs in an earlier sandbox, since init containers expect to run first. Returns whether nothing does.
+    pub(super) fn stop_containers_of_earlier_sandboxes(&mut self, ctx: &mut Context<'_>) -> bool {
+        let (grace, mut is_clear) = (self.grace(), true);
+        for container in self.init.iter_mut().chain(&mut self.containers).filter(|container| container.is_active()) {
+            if let Some(instance) = container.current.as_mut().filter(|instance| instance.is_of_earlier_sandbox) {
+                container.must_end.get_or_insert(MustEnd::Rejoin);
+                instance.stop(grace, ctx);
+                is_clear = false;
+            }
+        }
+        is_clear
     }
 
     /// Whether an init container failed, and the pod with it.

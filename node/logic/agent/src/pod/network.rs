@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use skein_gossip::Instant;
 use skein_model::cause;
-use skein_model::objects::pod::Container as ContainerTemplate;
-use skein_model::runtime::network::{PodNetwork, SANDBOX};
-use skein_model::runtime::{ContainerInfo, ContainerRef};
+use skein_model::objects::pod::{Container as ContainerTemplate, PodTemplateSpec};
+use skein_model::runtime::network::{PodNetwork, SANDBOX, ZONE};
+use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerState};
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::plan::{HostPort, Protocol};
 use skein_netplan::planner::Attached;
@@ -37,6 +37,8 @@ pub(super) struct Own {
     /// The pause container.
     sandbox: Option<Instance>,
     attempt: u32,
+    /// Whether its containers were started by a release in which they shared the first one's PID namespace instead of the sandbox's.
+    pub(super) has_container_pids: bool,
     /// Its address, once it has one.
     pub(super) address: Option<Ipv4Addr>,
     /// Where its containers reach the API.
@@ -87,6 +89,17 @@ impl Own {
 /// Whether a container is a pod's pause container.
 pub(super) fn is_sandbox(id: &ContainerRef) -> bool {
     *id.container == *SANDBOX
+}
+
+/// The search domains that the DNS server tries for a pod, before the name as it is. Docker tries a name with dots as it is first, so a
+/// Compose service's outside domains are left to its own resolver, which comes to them afterwards.
+fn server_search(template: &PodTemplateSpec, namespace: &str) -> Vec<String> {
+    let mut domains = template.spec.dns(namespace).searches;
+    let sets_ndots = template.spec.dns_config.options.iter().any(|option| option.name == "ndots");
+    if template.is_from_compose() && !sets_ndots {
+        domains.retain(|domain| domain.ends_with(ZONE));
+    }
+    domains
 }
 
 impl Pod {
@@ -155,6 +168,8 @@ impl Pod {
         let hosts = own.chain(crate::spec::host_aliases(spec)).collect();
         if self.network.sandbox.is_none() {
             self.network.sandbox = Some(Instance::starting(id.clone(), None, ctx));
+            self.network.has_container_pids = false;
+            self.initialize_sandbox(|_| false);
         }
         (self.network.is_own, self.network.asked, self.network.api) = (true, Some(address), Some(api));
         ctx.outputs.push_back(Output::Network(Box::new(PodNetwork {
@@ -204,12 +219,24 @@ impl Pod {
         self.network.attempt = self.network.attempt.saturating_add(1);
     }
 
-    /// Takes over a network that was found.
-    pub(super) fn resume_network(&mut self, mut found: Vec<&ContainerInfo>, ctx: &mut Context<'_>) {
-        found.sort_by_key(|info| info.id.attempt);
-        let newest = found.pop();
-        self.leftovers.extend(found.into_iter().map(|info| Instance::found(info, ctx)));
-        let Some(info) = newest else { return };
+    /// Takes over a network that was found. `all` has the pod's containers too.
+    pub(super) fn resume_network(
+        &mut self,
+        mut sandboxes: Vec<&ContainerInfo>,
+        all: &[ContainerInfo],
+        ctx: &mut Context<'_>,
+    ) {
+        sandboxes.sort_by_key(|info| info.id.attempt);
+        let newest = sandboxes.pop();
+        self.leftovers.extend(sandboxes.into_iter().map(|info| Instance::found(info, ctx)));
+        let Some(info) = newest else {
+            // A number is not used twice, so that a later daemon can tell which sandbox a container has run in.
+            let last = all.iter().filter_map(|info| info.joined).max();
+            self.network.attempt = last.map_or(0, |attempt| attempt.saturating_add(1));
+            return;
+        };
+        let running = || all.iter().filter(|info| info.state == ContainerState::Running && !is_sandbox(&info.id));
+        self.network.has_container_pids = running().next().is_some() && running().all(|info| !info.has_sandbox_pids);
         let sandbox = Instance::found(info, ctx);
         self.network.attempt = info.id.attempt;
         self.network.address = info.ip.as_ref().and_then(|ip| ip.parse().ok()).filter(|_| sandbox.is_running());
@@ -345,13 +372,14 @@ impl Pod {
             pod_port: port.container_port,
         };
         let name: NameIn = (self.identity.namespace.as_str().into(), self.identity.name.as_str().into());
-        let dns = self.template.as_ref().map(|template| template.spec.dns(&self.identity.namespace));
+        let search = self.template.as_ref().map(|template| server_search(template, &self.identity.namespace));
         Some(Attached {
             name,
             uid: self.identity.uid.to_string(),
             address,
             host_ports: ports.map(host_port).collect(),
-            search: dns.unwrap_or_default().searches,
+            is_terminating: self.is_stopping(),
+            search: search.unwrap_or_default(),
             upstreams: self.template.iter().flat_map(|template| &template.upstreams).copied().collect(),
             lan_links: self.template.iter().flat_map(|template| template.lan_links()).cloned().collect(),
             has_docker_dns: self.template.as_ref().is_some_and(|template| template.is_from_compose()),

@@ -2,7 +2,7 @@
 //! containers, the last one first. When each first starts is decided in `init`.
 //!
 //! The first sidecar starts before the containers and ends after them, so it takes the first container's part: the others join its
-//! network where no pause container holds one, and its processes where the pod shares them.
+//! network, and its processes if the pod shares them, where no pause container holds those.
 
 use skein_model::objects::pod::{PodTemplateSpec, RestartPolicy};
 
@@ -103,7 +103,7 @@ impl Pod {
 
     /// The sidecar whose processes a container joins.
     pub(super) fn process_sidecar(&self, at: At) -> Option<&Container> {
-        self.first_sidecar_before(at).filter(|_| self.shares_processes())
+        self.first_sidecar_before(at).filter(|_| self.shares_first_containers_processes())
     }
 
     fn first_sidecar_before(&self, at: At) -> Option<&Container> {

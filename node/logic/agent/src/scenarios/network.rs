@@ -12,7 +12,7 @@ use super::super::network::NetworkMode;
 use super::super::{Input, SlotInputs};
 use super::{id, mine};
 
-fn on(subnet: &str) -> Input {
+pub(super) fn on(subnet: &str) -> Input {
     Input::Network(NetworkMode::On { subnet: subnet.parse().unwrap(), api: "10.191.0.1:443".parse().unwrap() })
 }
 
@@ -23,7 +23,7 @@ fn asks(n: u32) -> SlotInputs {
     facts_of(n, vec![value(u8::try_from(n).unwrap() + 1, Some(1), None)], &containers)
 }
 
-fn sandbox(n: u32, attempt: u32) -> ContainerRef {
+pub(super) fn sandbox(n: u32, attempt: u32) -> ContainerRef {
     ContainerRef { container: SANDBOX.into(), attempt, ..id(n, u8::try_from(n).unwrap() + 1, 0) }
 }
 
@@ -162,7 +162,11 @@ fn a_pod_whose_pause_container_went_while_the_machine_was_down_gets_its_network_
         world.runtime.containers.retain(|id, _| !is_all_pruned && *id != sandbox(0, 0));
         world.reboot(vec![mine(0)]);
         world.pass(20_000);
-        assert_eq!(world.running(), [(SANDBOX.into(), 0), ("web".into(), 1)], "{is_all_pruned}");
+        assert_eq!(
+            world.running(),
+            [(SANDBOX.into(), u32::from(!is_all_pruned)), ("web".into(), 1)],
+            "{is_all_pruned}"
+        );
         assert_eq!(world.report().ip, "10.160.7.2");
     }
 }
@@ -177,7 +181,7 @@ fn a_running_pod_whose_pause_container_was_removed_while_the_daemon_was_down_get
     world.runtime.containers.values_mut().for_each(|info| info.ip = None);
     world.restart(vec![mine(0)]);
     world.pass(20_000);
-    assert_eq!(world.running(), [(SANDBOX.into(), 0), ("web".into(), 1)]);
+    assert_eq!(world.running(), [(SANDBOX.into(), 1), ("web".into(), 1)]);
     assert_eq!(world.report().ip, "10.160.7.2");
 }
 
@@ -295,4 +299,22 @@ fn the_names_of_a_host_alias_are_one_line() {
     let spec = json!({"hostAliases": aliases, "containers": [{"name": "web", "image": "web:1"}]});
     world.learn(SlotInputs { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
     assert_eq!(world.runtime.networks.front().unwrap().hosts[1..], [("db\tdata".to_owned(), "10.0.0.9".to_owned())]);
+}
+
+#[test]
+fn a_compose_services_outside_search_domains_are_left_to_its_resolver() {
+    let searches_home = |labels: Value, options: Value| {
+        let mut world = World::ready();
+        world.give(on("10.160.7.0/24"));
+        let config = json!({"searches": ["home.test"], "options": options});
+        let spec = json!({"dnsConfig": config, "containers": [{"name": "web", "image": "web:1"}]});
+        let template = PodTemplateSpec::of(&json!({"metadata": {"labels": labels}, "spec": spec})).map(Arc::new);
+        world.learn(SlotInputs { template, ..mine(0) });
+        assert!(world.runtime.networks[0].dns.searches.contains(&"home.test".to_owned()));
+        world.agent.attached().next().unwrap().search.contains(&"home.test".to_owned())
+    };
+    let compose = json!({"compose.skein.dev/project": "shop"});
+    assert!(!searches_home(compose.clone(), json!([])));
+    assert!(searches_home(compose, json!([{"name": "ndots", "value": "3"}])));
+    assert!(searches_home(json!({}), json!([])));
 }

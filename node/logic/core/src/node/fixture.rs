@@ -151,6 +151,7 @@ impl Host {
             ip: None,
             started_at_ms: WALL_MS,
             before_boot: false,
+            has_sandbox_pids: false,
             devices: Vec::new(),
         };
         self.engine_answers(true);

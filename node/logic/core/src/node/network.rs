@@ -445,6 +445,7 @@ impl Node {
             pods: self.agent.attached().collect(),
             endpoints,
             policies,
+            last_policies: self.network.plan.as_ref().map_or(&[], |plan| &plan.policies),
             exposure: &self.network.exposure,
             observed: &self.network.observed,
             linked_at: &self.network.linked_at,
