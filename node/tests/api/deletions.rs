@@ -194,3 +194,14 @@ async fn finalize_writes_only_finalizers() {
     assert!(finalize(json!([])).await.headers["warning"].to_str().unwrap().contains("is deleted with it"));
     assert_eq!(world.request("GET", path).send().await.status, 404);
 }
+
+#[tokio::test]
+async fn a_namespace_with_running_pods_waits_for_them() {
+    let world = World::new().await;
+    let namespace = json!({"metadata": {"name": "shop"}});
+    world.request("POST", "/api/v1/namespaces").json(&namespace).send().await;
+    let spec = json!({"spec": {"nodeName": "goose", "containers": [{"name": "web", "image": "i"}]}});
+    world.fake.put("Pod", "shop", "web", &spec);
+    world.request("DELETE", "/api/v1/namespaces/shop").send().await;
+    assert!(matches!(world.fake.writes().pop().unwrap().op, WriteOp::Edit { .. }));
+}

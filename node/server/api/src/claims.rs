@@ -148,11 +148,13 @@ pub(super) async fn protection(
 
 async fn is_in_use(api: &ApiState, claim: &Target) -> Result<bool, Status> {
     let pods = api.backend.list(PODS.kind(), Some(claim.object.namespace.clone())).await?;
-    Ok(pods.iter().map(|pod| &*pod.value).any(|pod| {
-        pod["spec"]["nodeName"].is_string()
-            && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
-            && named_by(&pod["spec"]).iter().any(|name| name == claim.name())
-    }))
+    Ok(pods.iter().any(|pod| may_run(pod) && named_by(&pod.value["spec"]).iter().any(|name| name == claim.name())))
+}
+
+/// Whether a pod has a node and has not ended.
+pub(super) fn may_run(pod: &Rendered) -> bool {
+    let has_ended = matches!(pod.value["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    pod.value["spec"]["nodeName"].is_string() && !has_ended
 }
 
 /// Whether a claim has a provisioned volume that is retained, or was.
@@ -164,6 +166,9 @@ async fn is_retained(api: &ApiState, claim: &Rendered) -> Result<bool, Status> {
 }
 
 async fn has_content_that_waits(api: &ApiState, namespace: &Arc<str>) -> Result<bool, Status> {
+    if api.backend.list(PODS.kind(), Some(namespace.clone())).await?.iter().any(|pod| may_run(pod)) {
+        return Ok(true);
+    }
     for resource in resource::all().filter(|resource| resource.namespaced && resource.allows("update")) {
         for object in api.backend.list(resource.kind(), Some(namespace.clone())).await? {
             let has_finalizers = !object.value.outline()["metadata"]["finalizers"][0].is_null();

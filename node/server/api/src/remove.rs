@@ -286,8 +286,7 @@ async fn remove_endpoints(api: &ApiState, asked: &ApiRequest<'_>, service: &Targ
 
 /// Whether an object is a pod of which something may run.
 fn runs(target: &Target, current: &Rendered) -> bool {
-    let is_over = matches!(current.value["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-    *target.resource == resource::PODS && current.value["spec"]["nodeName"].is_string() && !is_over
+    *target.resource == resource::PODS && claims::may_run(current)
 }
 
 /// The grace period in seconds: for a pod, from the delete options or else from its spec.

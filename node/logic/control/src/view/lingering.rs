@@ -84,14 +84,16 @@ pub(super) fn namespaces(store: &Store, view: &View) -> BTreeSet<String> {
     if !view.policies.volumes.values().any(|volume| volume.awaits_pods) {
         return BTreeSet::new();
     }
+    let ending =
+        running_pods(store, view).filter(|(slot, status)| status.stopping_since_ms != 0 || !store.is_live(slot));
+    ending.filter_map(|(slot, _)| slot.namespace().map(str::to_owned)).collect()
+}
+
+/// The pods that reachable nodes report and that have not ended, each with its slot.
+pub(super) fn running_pods<'a>(store: &'a Store, view: &'a View) -> impl Iterator<Item = (ObjectKey, PodStatus)> + 'a {
     let reports = store.reports().filter(|(node, section, _)| section.starts_with("pod/") && !view.is_lost(node));
     let pods = reports.filter_map(|(node, section, _)| read(store, &(*node, section.into())));
-    let ending = pods.filter(|status| !status.has_ended()).filter_map(|status| {
-        let slot: ObjectKey = status.slot.parse().ok()?;
-        let is_ending = status.stopping_since_ms != 0 || !store.is_live(&slot);
-        slot.namespace().filter(|_| is_ending).map(str::to_owned)
-    });
-    ending.collect()
+    pods.filter(|status| !status.has_ended()).filter_map(|status| Some((status.slot.parse().ok()?, status)))
 }
 
 /// Whether a workload waits for a pod that has finalizers: that is no longer wanted, and keeps its name or its owner.

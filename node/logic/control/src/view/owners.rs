@@ -32,6 +32,7 @@ use skein_model::terminating_pod;
 use skein_values::kind;
 
 use super::changes::Changes;
+use super::lingering::running_pods;
 use super::{View, ViewCache};
 use crate::controllers::WorkloadKind;
 
@@ -264,17 +265,37 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
         finish_marked(store, &cache.dependents, view.now.wall_ms, &mut scan);
     }
     let mut finished: Vec<(&ObjectKey, &str)> = unblocked.iter().map(|key| (key, FOREGROUND)).collect();
-    for namespace in cache.dependents.emptying.difference(&unblocked).filter(|key| store.is_live(key)) {
-        let is_direct = |object: &&Arc<ObjectState>| object.key().segments().len() == 2 && store.is_live(object.key());
-        let before = scan.orphans.len();
-        let content = store.children(namespace).filter(is_direct);
-        scan.orphans.extend(content.map(|object| (object.key().clone(), deletion(object, view))));
-        finished.extend((scan.orphans.len() == before).then_some((namespace, NAMESPACE_CONTENT)));
-    }
+    let emptying: Vec<&ObjectKey> =
+        cache.dependents.emptying.difference(&unblocked).filter(|key| store.is_live(key)).collect();
+    finished.extend(empty_namespaces(store, view, emptying, &mut scan).into_iter().map(|key| (key, NAMESPACE_CONTENT)));
     let release =
         |(key, finalizer): (&ObjectKey, &str)| Some((key.clone(), Deletion::of(store.object(key)?).release(finalizer)));
     scan.terminating = finished.into_iter().filter_map(release).collect();
     scan
+}
+
+/// Deletes the content of terminating namespaces, and returns those that are empty. Pods end first: until then they need their
+/// NetworkPolicies, and their `preStop` hooks may need Services and Secrets.
+fn empty_namespaces<'a>(
+    store: &Store,
+    view: &View,
+    mut namespaces: Vec<&'a ObjectKey>,
+    scan: &mut OrphanScan,
+) -> Vec<&'a ObjectKey> {
+    if namespaces.is_empty() {
+        return namespaces;
+    }
+    let with_pods: BTreeSet<ObjectKey> = running_pods(store, view).filter_map(|(slot, _)| slot.outermost(1)).collect();
+    let makes_pods = |key: &ObjectKey| key.kind().as_str() == kind::POD_KIND || WorkloadKind::of(key).is_some();
+    namespaces.retain(|namespace| {
+        let (has_pods, before) = (with_pods.contains(*namespace), scan.orphans.len());
+        let is_due =
+            |key: &ObjectKey| key.segments().len() == 2 && store.is_live(key) && (!has_pods || makes_pods(key));
+        let content = store.children(namespace).filter(|object| is_due(object.key()));
+        scan.orphans.extend(content.map(|object| (object.key().clone(), deletion(object, view))));
+        !has_pods && scan.orphans.len() == before
+    });
+    namespaces
 }
 
 /// Ends the deletions that wait for nothing, and those that wait only until no dependent names their object, or a definition has no objects.

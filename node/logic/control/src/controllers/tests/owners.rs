@@ -10,7 +10,7 @@ use skein_model::objects::terminating::{Deletion, FOREGROUND, NAMESPACE_CONTENT,
 use skein_model::rendered::controller;
 use skein_model::request::grace;
 
-use super::world::World;
+use super::world::{World, deployment};
 
 const HOLD: &str = "example.com/hold";
 const ROLE: &str = "ClusterRole.rbac.authorization.k8s.io";
@@ -113,6 +113,28 @@ fn a_namespace_waits_for_the_finalizers_of_its_content() {
     world.delete(&held);
     world.settle();
     assert!(!world.store.is_live(&namespace));
+}
+
+#[test]
+fn a_namespace_ends_its_pods_before_its_other_content() {
+    for is_node_lost in [false, true] {
+        let mut world = World::new(3);
+        let namespace = world.create(&NameKey::root(&Kind::new("Namespace"), "lab"), &json!({"spec": {}}));
+        let name = |kind: &str| namespace.name_of_child(&Kind::new(kind), "web");
+        let workload = world.create(&name("Deployment.apps"), &deployment(3, "web:1", json!({})));
+        let policy = world.create(&name("NetworkPolicy.networking.k8s.io"), &json!({"spec": {"podSelector": {}}}));
+        world.settle_running();
+        let mut pods = world.pods();
+        mark(&mut world, &namespace, NAMESPACE_CONTENT);
+        assert!(!world.store.is_live(&workload) && world.store.is_live(&policy));
+        if is_node_lost {
+            pods.retain(|(_, pod)| pod.node != world.id(2));
+            world.lose(&[2]);
+        }
+        pods.iter().for_each(|(_, pod)| world.retract_pod(pod));
+        world.settle();
+        assert!(!world.store.is_live(&namespace));
+    }
 }
 
 #[test]
