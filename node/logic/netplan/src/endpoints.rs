@@ -6,6 +6,9 @@
 //! A Service with `publishNotReadyAddresses`, as each of Compose's is, keeps such pods. But a lost node's pod is listed until that node
 //! returns, and would take its share of the connections for all that time. So it drops out once it is replaced, and until then it gets
 //! connections only if no other pod can.
+//!
+//! A node also counts as lost while only its daemon restarts, and its pods keep serving then. So in any Service, a lost pod that was last
+//! reported ready gets the connections that no other pod can take.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -49,6 +52,8 @@ pub struct PodFacts {
     pub terminating: bool,
     /// Whether its node is lost.
     pub is_lost: bool,
+    /// Whether its containers were ready when its node last reported them.
+    pub was_ready: bool,
     /// Whether it has its node's network.
     pub host_network: bool,
 }
@@ -68,6 +73,8 @@ pub struct Endpoint {
     pub terminating: bool,
     /// Whether its node is lost.
     pub is_lost: bool,
+    /// See [`PodFacts::was_ready`].
+    pub was_ready: bool,
     /// The name of its node.
     pub node: Option<Arc<str>>,
     /// Its own name below the Service's; empty: it has none.
@@ -139,8 +146,7 @@ impl PodFacts {
         let terminating = metadata["deletionTimestamp"].is_string();
         let statuses = &status["containerStatuses"];
         let is_lost = status["reason"] == "NodeLost";
-        let still_answers =
-            statuses[0].is_object() && elements(statuses).all(|container| container["ready"] == true) && !is_lost;
+        let was_ready = statuses[0].is_object() && elements(statuses).all(|container| container["ready"] == true);
         Some(PodFacts {
             address: status["podIP"].as_str()?.parse().ok()?,
             node: spec["nodeName"].as_str().unwrap_or_default().into(),
@@ -149,9 +155,10 @@ impl PodFacts {
             ports: named.collect(),
             hostname: text("hostname"),
             subdomain: text("subdomain"),
-            ready: own.is_some_and(|condition| condition["status"] == "True") || (terminating && still_answers),
+            ready: own.is_some_and(|condition| condition["status"] == "True") || (terminating && was_ready && !is_lost),
             terminating,
             is_lost,
+            was_ready,
             host_network: spec["hostNetwork"] == true,
         })
     }
@@ -287,6 +294,9 @@ impl Endpoints {
             // As with kube-proxy, a pod that is being stopped is better than a refusal.
             ready.extend(self.of(service).filter(|endpoint| endpoint.serving && endpoint.terminating));
         }
+        if ready.is_empty() {
+            ready = self.lost_but_last_ready(service);
+        }
         let least = ready.iter().map(|endpoint| self.obstacle(endpoint)).min().flatten();
         ready.retain(|endpoint| self.obstacle(endpoint) == least);
         if ready.iter().any(|endpoint| !endpoint.terminating) {
@@ -297,6 +307,15 @@ impl Endpoints {
             ready.retain(is_near);
         }
         ready
+    }
+
+    /// The pods of lost nodes that may still serve. A terminating pod counts only while its successor starts: otherwise the user has
+    /// stopped it.
+    fn lost_but_last_ready(&self, service: &NameIn) -> Vec<Endpoint> {
+        if self.of(service).all(|endpoint| endpoint.terminating) {
+            return Vec::new();
+        }
+        self.of(service).filter(|endpoint| endpoint.is_lost && endpoint.was_ready).collect()
     }
 
     /// What lies before the best of a Service's ready endpoints. One that has none is unreachable.
@@ -357,6 +376,7 @@ impl Endpoints {
             ports,
             ready: (spec.publishes_not_ready && !is_replaced) || (pod.ready && !pod.terminating),
             is_lost: pod.is_lost,
+            was_ready: pod.was_ready,
             serving: pod.ready,
             terminating: pod.terminating,
             node: Some(pod.node.clone()),
@@ -423,6 +443,7 @@ fn place(address: Ipv4Addr, ready: bool, of: &Value) -> Endpoint {
         serving: ready,
         terminating: false,
         is_lost: false,
+        was_ready: ready,
         node: of["nodeName"].as_str().map(Into::into),
         hostname: of["hostname"].as_str().unwrap_or_default().to_owned(),
         pod: None,

@@ -116,6 +116,33 @@ fn a_lost_or_ending_pod_gives_way_even_if_the_service_wants_all() {
 }
 
 #[test]
+fn a_lost_pod_that_was_ready_serves_if_no_other_does() {
+    let mut endpoints = web();
+    let nearest = |endpoints: &Endpoints| -> Vec<u8> {
+        endpoints.nearest(&name("web")).iter().map(|endpoint| endpoint.address.octets()[3]).collect()
+    };
+    let [mut lost, mut starting] = [pod(2, "web"), pod(3, "web")];
+    lost["status"]["conditions"][0]["status"] = "False".into();
+    lost["status"]["reason"] = "NodeLost".into();
+    lost["status"]["containerStatuses"] = json!([{"ready": true}]);
+    add(&mut endpoints, &lost);
+    assert_eq!(nearest(&endpoints), [3]);
+    endpoints.pod(&name("web-3"), None);
+    assert_eq!(nearest(&endpoints), [2]);
+
+    lost["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    add(&mut endpoints, &lost);
+    assert!(nearest(&endpoints).is_empty(), "it was scaled to zero");
+    starting["status"]["conditions"][0]["status"] = "False".into();
+    add(&mut endpoints, &starting);
+    assert_eq!(nearest(&endpoints), [2]);
+
+    lost["status"]["containerStatuses"] = json!([{"ready": false}]);
+    add(&mut endpoints, &lost);
+    assert!(nearest(&endpoints).is_empty(), "it was not ready");
+}
+
+#[test]
 fn what_somebody_wrote_counts_by_the_names_of_its_ports() {
     let mut endpoints = web();
     let ports = json!([{"name": "pg", "port": 5432}, {"name": "metrics", "port": 9187}]);
