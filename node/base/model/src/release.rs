@@ -115,6 +115,8 @@ features! {
     TemplateFinalizers = 5, "Pods get the finalizers of their template.";
     Witness = 5, "A witness decides between two voters, and the deciding vote follows a drain or the user's choice.";
     WriteGroups = 5, "A busy node defers its pushes to all peers but one, and conditional writes share frames.";
+
+    HttpsBackendPorts = 6, "An Ingress speaks TLS to a backend port that is named `https`, as Traefik does.";
 }
 
 /// The features of one release: that of a node, or the one that a cluster has agreed on. The default has none.

@@ -72,12 +72,54 @@ pub struct Routing {
     pub problems: BTreeSet<(NameIn, Problem)>,
 }
 
+/// The Ingresses that were last written before a rule came in. They are served as they were, so that an upgrade alone breaks no site.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Unchanged {
+    /// Those from before annotations were acted on.
+    pub since_annotations: BTreeSet<NameIn>,
+    /// Those from before a port's name or number could mean TLS.
+    pub since_https_ports: BTreeSet<NameIn>,
+}
+
+fn class_of(ingress: &Value) -> Option<&str> {
+    ingress["spec"]["ingressClassName"].as_str().or(ingress["metadata"]["annotations"][CLASS_ANNOTATION].as_str())
+}
+
+/// Which backend ports speak TLS although nothing says so. Traefik has this convention, and ingress-nginx does not.
+#[derive(Debug, Clone, Copy)]
+enum HttpsPorts {
+    None,
+    /// Those whose name begins with `https`.
+    Named,
+    /// Those, and port 443.
+    NamedOr443,
+}
+
+impl HttpsPorts {
+    fn of(ingress: &Value) -> Self {
+        let mut annotations = ingress["metadata"]["annotations"].as_object().into_iter().flatten();
+        match class_of(ingress) {
+            _ if annotations.any(|(key, _)| key.ends_with("/backend-protocol")) => HttpsPorts::None,
+            Some("traefik") => HttpsPorts::NamedOr443,
+            None => HttpsPorts::Named,
+            Some(_) => HttpsPorts::None,
+        }
+    }
+
+    fn include(self, port: &Port) -> bool {
+        match self {
+            HttpsPorts::None => false,
+            HttpsPorts::Named => port.name.starts_with("https"),
+            HttpsPorts::NamedOr443 => port.name.starts_with("https") || port.port == 443,
+        }
+    }
+}
+
 /// Whether skein serves an Ingress. It does, unless the Ingress's class exists and names another controller: a chart's
 /// `ingressClassName: nginx` works until somebody installs that proxy.
 #[must_use]
 pub fn is_served<'a>(ingress: &Value, classes: impl IntoIterator<Item = (&'a str, &'a Value)>) -> bool {
-    let annotated = ingress["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
-    let named = ingress["spec"]["ingressClassName"].as_str().or(annotated);
+    let named = class_of(ingress);
     let class = classes.into_iter().find(|(name, class)| match named {
         Some(named) => *name == named,
         None => class["metadata"]["annotations"][DEFAULT_CLASS_ANNOTATION] == "true",
@@ -112,15 +154,15 @@ impl Routing {
     /// Reads the served Ingresses, which must come oldest first.
     #[must_use]
     pub fn of<'a>(ingresses: impl IntoIterator<Item = (NameIn, &'a Value)>, endpoints: &Endpoints) -> Self {
-        Routing::with_unchanged(ingresses, endpoints, &BTreeSet::new())
+        Routing::with_unchanged(ingresses, endpoints, &Unchanged::default())
     }
 
-    /// The same, where the `unchanged` ones were last written before the third release, and are served as they were then.
+    /// The same, where some are served as an earlier release served them.
     #[must_use]
     pub fn with_unchanged<'a>(
         ingresses: impl IntoIterator<Item = (NameIn, &'a Value)>,
         endpoints: &Endpoints,
-        unchanged: &BTreeSet<NameIn>,
+        unchanged: &Unchanged,
     ) -> Self {
         let mut routing = Routing::default();
         let (mut certified, mut only_https) = (BTreeSet::new(), Vec::new());
@@ -130,13 +172,16 @@ impl Routing {
             let is_lost =
                 |host: &str| losses.of_object(&name).any(|lost| matches!(lost, Asset::Host(it) if it == host));
             let confinement = Confinement::of(ingress);
-            let is_unchanged = unchanged.contains(&name);
+            let is_unchanged = unchanged.since_annotations.contains(&name);
+            let https_ports =
+                if unchanged.since_https_ports.contains(&name) { HttpsPorts::None } else { HttpsPorts::of(ingress) };
             let mut annotations = Annotations::of(&name, ingress, is_unchanged);
             let options = std::mem::take(&mut annotations.options);
             let ((http, https), is_public) = (annotations.ports, annotations.is_public);
             routing.logins.extend(options.login.clone().map(|login| (name.clone(), login)));
             routing.certificates.extend(certificates(&name, ingress, annotations.wants_tls, &is_lost, &mut certified));
-            let mut reader = Reader { name: &name, endpoints, is_unchanged, annotations, options: Arc::default() };
+            let mut reader =
+                Reader { name: &name, endpoints, is_unchanged, https_ports, annotations, options: Arc::default() };
             reader.set_options(options);
             let rules = reader.rules(&ingress["spec"]);
             let mut problems = reader.annotations.problems;
@@ -216,6 +261,7 @@ struct Reader<'a> {
     name: &'a NameIn,
     endpoints: &'a Endpoints,
     is_unchanged: bool,
+    https_ports: HttpsPorts,
     /// Its problems are added to those of the annotations.
     annotations: Annotations,
     options: Arc<Options>,
@@ -342,9 +388,10 @@ impl Reader<'_> {
         let scheme = spec.scheme.as_deref().or(of_port);
         let named = if self.is_unchanged { of_port.filter(|name| *name != "https") } else { scheme };
         let (is_http2, is_tls) = self.annotations.protocol;
+        let is_https_port = scheme.is_none() && port.is_some_and(|port| self.https_ports.include(port));
         Backend {
             is_http2: is_http2 || matches!(named, Some("kubernetes.io/h2c" | "h2c" | "grpc")),
-            is_tls: is_tls || named == Some("https"),
+            is_tls: is_tls || named == Some("https") || is_https_port,
             ..Backend::default()
         }
     }

@@ -94,7 +94,8 @@ fn of_ingress(name: NameIn, ingress: &Value, services: &[Arc<Rendered>], is_earl
             endpoints.service(&other, Some(spec));
         }
     }
-    let unchanged = is_early.then(|| name.clone()).into_iter().collect();
+    let since_annotations = is_early.then(|| name.clone()).into_iter().collect();
+    let unchanged = skein_netplan::ingress::Unchanged { since_annotations, ..Default::default() };
     let routing = Routing::with_unchanged([(name, ingress)], &endpoints, &unchanged);
     let problems = routing.problems.into_iter().map(|(_, problem)| problem);
     warnings.extend(problems.filter(|problem| problem.kind != ProblemKind::NoService).map(|problem| problem.message));

@@ -6,7 +6,7 @@ use serde_json::Value;
 use skein_crdt_state::{Hlc, Kind};
 use skein_model::release::Feature;
 use skein_netplan::endpoints::NameIn;
-use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND, is_served};
+use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND, Unchanged, is_served};
 
 use super::Node;
 
@@ -26,10 +26,13 @@ impl Node {
         dated
     }
 
-    /// The Ingresses that were last written before all nodes acted on annotations.
+    /// The Ingresses that were last written before all nodes had one of today's rules.
     #[must_use]
-    pub fn unchanged_ingresses(&self) -> BTreeSet<NameIn> {
-        self.written_before(Feature::IngressAnnotations, INGRESS_KIND)
+    pub fn unchanged_ingresses(&self) -> Unchanged {
+        Unchanged {
+            since_annotations: self.written_before(Feature::IngressAnnotations, INGRESS_KIND),
+            since_https_ports: self.written_before(Feature::HttpsBackendPorts, INGRESS_KIND),
+        }
     }
 
     pub(super) fn written_before(&self, feature: Feature, kind: &str) -> BTreeSet<NameIn> {

@@ -234,7 +234,8 @@ fn traefiks_pair_of_ingresses_redirects_http_and_serves_https() {
 fn an_upgrade_alone_neither_rewrites_nor_publishes() {
     let read = |annotations: &[(&str, &str)]| {
         let ingress = annotated(annotations, &ROOT);
-        Routing::with_unchanged([(name("old"), &ingress)], &endpoints(), &[name("old")].into())
+        let unchanged = Unchanged { since_annotations: [name("old")].into(), ..Unchanged::default() };
+        Routing::with_unchanged([(name("old"), &ingress)], &endpoints(), &unchanged)
     };
     let rewritten = read(&[("rewrite-target", "/x"), ("ssl-redirect", "false"), ("enable-modsecurity", "true")]);
     let route = root(&rewritten);
@@ -278,4 +279,23 @@ fn a_guarded_expression_stays_one_if_its_target_is_wrong() {
     let guard = [("rewrite-target", "/$host/$2"), ("allowlist-source-range", "10.0.0.0/8")];
     let guarded = annotated(&guard, &[("ImplementationSpecific", "/admin(/|$)(.*)", 2)]);
     assert_eq!(goes_to(&routing(&[annotated(&[], &ROOT), guarded]), "a.test", "/admin/x"), Some(2));
+}
+
+#[test]
+fn a_port_named_https_gets_tls_as_with_traefik() {
+    let is_tls = |class: Option<&str>, port: Value, unchanged: &Unchanged| {
+        let mut endpoints = Endpoints::default();
+        endpoints.service(&name("web"), Some(ServiceSpec::of(&json!({"spec": {"ports": [&port]}}))));
+        let backend = json!({"service": {"name": "web", "port": {"number": port["port"]}}});
+        let ingress = json!({"spec": {"ingressClassName": class, "defaultBackend": backend}});
+        let routing = Routing::with_unchanged([(name("site"), &ingress)], &endpoints, unchanged);
+        routing.table.find("a.test", "/", false).unwrap().backend.is_tls
+    };
+    let (named, numbered) = (json!({"name": "https", "port": 8443}), json!({"name": "web", "port": 443}));
+    let all_new = Unchanged::default();
+    for (class, expected) in [(Some("traefik"), [true, true]), (None, [true, false]), (Some("nginx"), [false, false])] {
+        assert_eq!([&named, &numbered].map(|port| is_tls(class, port.clone(), &all_new)), expected, "{class:?}");
+    }
+    assert!(!is_tls(Some("traefik"), json!({"name": "https", "port": 443, "appProtocol": "http"}), &all_new));
+    assert!(!is_tls(Some("traefik"), named, &Unchanged { since_https_ports: [name("site")].into(), ..all_new }));
 }

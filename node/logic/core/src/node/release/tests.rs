@@ -147,7 +147,7 @@ fn an_ingress_is_unchanged_until_it_is_written_under_the_third_release_whatever_
         node.store.edit(now(ms.into()), &key, &edits, "m\tu").unwrap();
         node.handle(now(ms.into()), Input::Timeout);
         while node.poll_effect().is_some() {}
-        node.unchanged_ingresses().iter().map(|(_, name)| name.to_string()).collect::<Vec<_>>()
+        node.unchanged_ingresses().since_annotations.iter().map(|(_, name)| name.to_string()).collect::<Vec<_>>()
     };
     node.raise_release(now(100), 2);
     assert_eq!(write(&mut node, 200, "old"), ["old"]);
