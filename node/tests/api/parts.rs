@@ -188,3 +188,15 @@ async fn containers_are_added_to_a_pod_that_runs_and_never_taken_away() {
     let stale = world.fake.writes().iter().filter(|write| matches!(write.op, WriteOp::Edit { .. })).count();
     assert_eq!(stale, 2);
 }
+
+#[tokio::test]
+async fn what_skein_does_not_offer_is_refused_with_a_reason() {
+    let world = World::new().await;
+    for (path, code, reason) in [
+        ("/api/v1/namespaces/default/pods/web/resize", 405, "does not resize"),
+        ("/.well-known/openid-configuration", 404, "TokenReview"),
+    ] {
+        let response = world.request("GET", path).send().await;
+        assert!(response.status.as_u16() == code && response.text.contains(reason), "{}", response.text);
+    }
+}

@@ -19,6 +19,19 @@ pub const ROUTES: &[&str] = &[
     "/api/v1/namespaces/*/pods/*/proxy/*", "/api/v1/namespaces/*/services/*/proxy/*",
 ];
 
+const NO_RESIZE: &str =
+    "skein does not resize running pods; change the resources in the pod's workload, or create the pod again";
+const NO_ISSUER: &str =
+    "skein publishes no keys for ServiceAccount tokens; have the API verify a token with a TokenReview";
+
+/// The response for a path that is not [routed](is_routed).
+pub(crate) fn unrouted(path: &str) -> Status {
+    match path {
+        "/.well-known/openid-configuration" | "/openid/v1/jwks" => Status::new(404, "NotFound", NO_ISSUER),
+        _ => Status::no_such_resource(),
+    }
+}
+
 /// Whether a path is below `/api` or `/apis`, or one of [`ROUTES`].
 pub(crate) fn is_routed(path: &str) -> bool {
     if path.starts_with("/api/") || path.starts_with("/apis/") {
@@ -81,6 +94,7 @@ pub fn parse(path: &str, accept: &str) -> Result<Route, Status> {
 /// As [`parse`], for the [`parts`] of a path.
 pub(crate) fn parse_parts(parts: &[&str], accept: &str) -> Result<Route, Status> {
     let route = match parts {
+        ["api", "v1", "namespaces", _, "pods", _, "resize"] => return Err(Status::method_not_allowed(NO_RESIZE)),
         ["apis", "apiextensions.k8s.io", "v1beta1", "customresourcedefinitions"] => Some(no_definitions()),
         ["api", "v1", rest @ ..] if !rest.is_empty() => in_version("", "v1", rest),
         ["apis", group, version, rest @ ..] if !rest.is_empty() => in_version(group, version, rest),

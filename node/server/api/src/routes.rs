@@ -145,6 +145,10 @@ async fn answer_review(
     review::answer(resource, body, namespace, &call.caller.user, &known.policy)
 }
 
+/// People list APIServices to see whether metrics are served.
+const BUILT_IN_APIS: &str =
+    "built-in APIs such as metrics.k8s.io have no APIService here; kubectl api-versions lists them";
+
 async fn collection(
     api: &Arc<ApiState>,
     asked: &ApiRequest<'_>,
@@ -158,7 +162,13 @@ async fn collection(
             read::watch(api, asked, ServedResource::BuiltIn(resource), namespace).await
         }
         _ if logs::gone::is_asked(asked.call, resource) => logs::gone::list(api, asked, namespace).await,
-        _ if reads(asked.call) => read::list(api, asked, ServedResource::BuiltIn(resource), namespace).await,
+        _ if reads(asked.call) => {
+            let mut list = read::list(api, asked, ServedResource::BuiltIn(resource), namespace).await?;
+            if *resource == skein_kube::resource::API_SERVICES && asked.accept.contains("as=Table") {
+                super::response::add_warnings(list.headers_mut(), &[BUILT_IN_APIS.to_owned()]);
+            }
+            Ok(list)
+        }
         Method::POST => read::in_asked_form(asked, write::create(api, asked, resource, namespace).await?).await,
         Method::DELETE => remove::collection(api, asked, resource, namespace).await,
         _ => Err(not_allowed(asked.call)),

@@ -389,7 +389,7 @@ impl ApiState {
         if route.is_none() && !paths::is_routed(request.uri().path()) {
             let (user, _) = self.user(origin, certificate, request.headers(), table::audiences(None)).await?;
             line.entry().set_caller(&Caller::of(user));
-            return Err(Status::no_such_resource());
+            return Err(paths::unrouted(request.uri().path()));
         }
         if let Some(response) = health::answer(self, request.uri()).await {
             line.entry().mark_health_check();

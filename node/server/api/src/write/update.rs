@@ -7,8 +7,9 @@ use axum::http::StatusCode;
 use serde_json::Value;
 use skein_crdt_state::{LeafPath, ObjectKey};
 use skein_kube::admission::{Prepared, storable};
-use skein_kube::resource::PODS;
+use skein_kube::resource::{DEPLOYMENTS, PODS};
 use skein_kube::status::Status;
+use skein_model::objects::workload::REVISION_ANNOTATION;
 use skein_model::request::WriteOp;
 
 use super::submit::{check_state_limit, edits, edits_of, send_as};
@@ -73,6 +74,7 @@ pub async fn update(
     let foreseen = (dry_run || is_finished(current, &new)).then(|| preview::updated(resource, current, new.clone()));
     warnings.extend(taints::drop_derived(target, &mut old, &mut new));
     let finished = foreseen.is_some() && !dry_run;
+    let revision = revision_to_show(target, current, &new);
     let unbound = derived::unbind_volume(resource, current, &mut old, &new);
     derived::store_labels(resource, &mut old, &new);
     let mut edits = match &authored {
@@ -101,8 +103,30 @@ pub async fn update(
     let following = Following::begin(api);
     let reply = send_as(api, asked, target, op, operation).await?;
     let after = if finished { None } else { following.end(api, target, &reply).await?.now };
+    let after = after.map(|after| with_revision(after, revision));
     warnings.extend(reply.warnings);
     Ok(After { object: after.or(foreseen).unwrap_or_else(unchanged), warnings })
+}
+
+/// The revision that the response to a Deployment's update shows: the written one, or else the earlier one. In Kubernetes a controller
+/// raises the revision later, and OpenTofu rejects a response with a change that it did not plan.
+fn revision_to_show(target: &Target, current: &Rendered, new: &Value) -> Option<Value> {
+    if *target.resource != DEPLOYMENTS {
+        return None;
+    }
+    [new, &*current.value]
+        .into_iter()
+        .find_map(|object| object["metadata"]["annotations"].get(REVISION_ANNOTATION))
+        .cloned()
+}
+
+fn with_revision(mut object: Rendered, revision: Option<Value>) -> Rendered {
+    if let Some(revision) =
+        revision.filter(|shown| object.value["metadata"]["annotations"][REVISION_ANNOTATION] != *shown)
+    {
+        object.value.make_mut()["metadata"]["annotations"][REVISION_ANNOTATION] = revision;
+    }
+    object
 }
 
 /// Whether an update looks at the `managedFields` of the current version, or shows them to others.
