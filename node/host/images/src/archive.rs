@@ -26,6 +26,9 @@ const TAR_MAGIC_AT: usize = 257;
 /// How long nothing may arrive. An engine is silent while it prepares a large image.
 const SILENCE_LIMIT: std::time::Duration = std::time::Duration::from_secs(600);
 
+const MISSING_LAYER: &str = "a layer is missing from the archive. Docker's containerd store cannot save a layer that it first pulled \
+    with another image, in another compression. Pull this image on a Docker that lacks that other image, and save or push it there";
+
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Listed {
@@ -159,7 +162,7 @@ async fn store_one(store: &Store, files: Files) -> Result<Digest> {
     let mut used = Vec::new();
     for path in std::iter::once(&listed.config).chain(&listed.layers) {
         let path = files.links.get(path).unwrap_or(path);
-        let (writer, media_type) = files.written.get(path).ok_or_else(|| invalid("a layer is missing"))?;
+        let (writer, media_type) = files.written.get(path).ok_or_else(|| Error::Invalid(MISSING_LAYER.to_owned()))?;
         let media_type = if used.is_empty() { oci::CONFIG } else { *media_type };
         descriptors.push(json!({"mediaType": media_type, "digest": writer.digest(), "size": writer.len}));
         used.push(path.clone());

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use skein_images::{Body, Credentials, EngineImage, Ensured, ImageRequest};
 use skein_model::runtime::reference::Reference;
 use skein_model::runtime::{ContainerSpec, Login, PullPolicy};
+use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 use tokio::sync::{Mutex, mpsc};
 
@@ -99,7 +100,13 @@ fn pulled_from(summary: &ImageSummary, inspected: &Value, is_podman: bool) -> BT
         let is_own = is_built || is_own_registry || (is_unknown && is_whole && (looks_built || !name.contains('/')));
         (!is_own).then_some(name)
     };
-    summary.repo_digests.iter().filter_map(repository).collect()
+    repo_digests(summary, inspected).iter().filter_map(repository).collect()
+}
+
+/// An image's names with digests. The containerd store lists only that of its last tag, but inspecting it gives all.
+fn repo_digests(summary: &ImageSummary, inspected: &Value) -> Vec<String> {
+    let inspected = elements(&inspected["RepoDigests"]).filter_map(Value::as_str).map(str::to_owned);
+    BTreeSet::from_iter(inspected.chain(summary.repo_digests.iter().cloned())).into_iter().collect()
 }
 
 fn key_of(summary: &ImageSummary) -> (String, BTreeSet<String>) {
@@ -110,7 +117,7 @@ fn described(api: &Api, summary: &ImageSummary, inspected: &Value) -> EngineImag
     let rootfs = json!({"diff_ids": inspected["RootFS"]["Layers"]});
     EngineImage {
         id: summary.id.clone(),
-        names: [&summary.repo_tags, &summary.repo_digests]
+        names: [&summary.repo_tags, &repo_digests(summary, inspected)]
             .into_iter()
             .flat_map(|names| image::names(api, names))
             .collect(),
@@ -283,5 +290,14 @@ mod tests {
             ImageSummary { repo_digests: vec![format!("team/web@{id}")], id, created: 10, ..ImageSummary::default() };
         let tagged = |at: &str| pulled_from(&summary, &json!({"Metadata": {"LastTagTime": at}}), false).len();
         assert_eq!([tagged("1970-01-01T00:00:12.5Z"), tagged("1970-01-01T01:00:00Z")], [0, 1]);
+    }
+
+    #[test]
+    fn a_second_tag_does_not_turn_a_pull_into_a_build() {
+        let id = format!("sha256:{}", "a".repeat(64));
+        let [pulled, tagged] = ["registry.test/shop/app", "before-update"].map(|name| format!("{name}@{id}"));
+        let summary = ImageSummary { id, repo_digests: vec![tagged.clone()], ..ImageSummary::default() };
+        let inspected = json!({"RepoDigests": [pulled, tagged], "Identity": {"Pull": [{}]}});
+        assert!(pulled_from(&summary, &inspected, false).contains("registry.test/shop/app"));
     }
 }
