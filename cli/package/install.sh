@@ -113,8 +113,13 @@ install_package() {
   if [ "$format" = deb ]; then
     # Without a network, what is installed may do.
     apt-get update -qq || true
+    # apt does not see a snap, and would add a second Docker that hides the containers of the first.
+    if has snap && snap list docker >/dev/null 2>&1; then
+      echo "Docker is a snap here, so no other engine is installed. skein doctor says how to replace it and keep its volumes."
+      set -- --no-install-recommends
+    fi
     # A new machine may be installing its first updates, and apt-get waits for their lock only if it is told to.
-    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -q "$work/$file"
+    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -q "$@" "$work/$file"
   elif has dnf; then
     dnf install -y "$work/$file"
   else

@@ -22,10 +22,11 @@ const EARLIER: &str = r"printf '#!/bin/sh\necho skein 0.0.1\n' >/usr/local/bin/s
 
 type Step = fn(&Lab, &Machine<'_>) -> Outcome<()>;
 
-const STEPS: [(&str, Step); 5] = [
+const STEPS: [(&str, Step); 6] = [
     ("the packages unpack into a folder, and their program runs", packages_run),
     ("what cannot be installed gets one sentence, and changes nothing", bad_input),
     ("apt-get is told to wait for its lock", awaits_apt),
+    ("no second Docker is installed beside a snap", spares_snap),
     ("one line upgrades the program and joins a cluster", joins),
     ("the same line again changes nothing", again),
 ];
@@ -85,7 +86,7 @@ fn packages_run(_: &Lab, machine: &Machine<'_>) -> Outcome<()> {
             machine.run(&format!("{unpack} && {folder}/usr/bin/skein --version && find {folder} && rm -r {folder}"))?;
         let has_all =
             [VERSION, "lib/systemd/system/skein.service", "man1/skein.1.gz"].iter().all(|part| said.contains(part));
-        ensure(has_all, || said.clone())?;
+        ensure(has_all && (folder == "rpm" || said.contains("needrestart/conf.d/skein.conf")), || said.clone())?;
     }
     Ok(())
 }
@@ -115,6 +116,12 @@ fn awaits_apt(_: &Lab, machine: &Machine<'_>) -> Outcome<()> {
     machine.run(r#"mkdir busy && printf '#!/bin/sh\necho "$*"; exit 100\n' >busy/apt-get && chmod +x busy/apt-get"#)?;
     let (_, said) = machine.attempt("PATH=/root/busy:$PATH release/install.sh release --format deb")?;
     ensure(said.contains("-o DPkg::Lock::Timeout=600 install"), || said.clone())
+}
+
+fn spares_snap(_: &Lab, machine: &Machine<'_>) -> Outcome<()> {
+    machine.run(r"printf '#!/bin/sh\n' >busy/snap && chmod +x busy/snap")?;
+    let (_, said) = machine.attempt("PATH=/root/busy:$PATH release/install.sh release --format deb")?;
+    ensure(said.contains("--no-install-recommends") && said.contains("Docker is a snap"), || said.clone())
 }
 
 fn one_line(code: &str) -> String {

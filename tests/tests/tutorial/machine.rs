@@ -35,10 +35,11 @@ mount --make-shared "$1/machine/root/run" && mount --rbind "$1/machine/root/run"
 mount --make-shared "$1/machine/root$1" && mount --bind "$1/machine/root$1" "$1"
 "#;
 
-/// Stands in for sudo, and is called as root. `VARIABLES` lead to the node and its engine.
+/// Stands in for sudo-rs, which has no `-E`, and is called as root. `VARIABLES` lead to the node and its engine.
 const SUDO: &str = r#"#!/bin/sh
-[ "$1" != -E ] || { shift && exec env VARIABLES "$@"; }
-exec env -i "PATH=$PATH" HOME=/root VARIABLES "$@"
+kept=
+case "$1" in --preserve-env=*) kept="$(env | grep -E "^($(echo "${1#*=}" | tr , '|'))=")" && shift ;; esac
+exec env -i "PATH=$PATH" HOME=/root $kept VARIABLES "$@"
 "#;
 
 pub(super) struct Machine {

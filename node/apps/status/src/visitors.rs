@@ -58,7 +58,7 @@ pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
         troubles.extend(closed.get(&name).and_then(|closed| one.lacks_port(inputs, closed)));
         let refuses = || dead_ends.get(&(name, false)).map(|end| one.refuses(end));
         troubles.extend(one.leads_nowhere(inputs, &labelled).or_else(refuses));
-        troubles.extend(dead_ends.get(&(name, true)).map(|end| one.is_shut_out(inputs, end)));
+        troubles.extend(dead_ends.get(&(name, true)).map(|end| one.is_shut_out(end)));
     }
     troubles
 }
@@ -191,19 +191,15 @@ impl<'a> Exposed<'a> {
         }
     }
 
-    fn is_shut_out(&self, inputs: &StatusInputs, end: &DeadEnd) -> Trouble {
+    fn is_shut_out(&self, end: &DeadEnd) -> Trouble {
         let policy = end.policy.as_deref().unwrap_or("");
         let detail = format!("NetworkPolicy {policy} keeps visitors from port {} of pod {}.", end.port, end.pod);
-        // A machine has the first address of its subnet.
-        let subnets = inputs.nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()?.strip_suffix("0/24"));
-        let blocks: Vec<String> = subnets.map(|start| format!("{start}1/32")).collect();
-        let blocks = list(&blocks.iter().map(String::as_str).collect::<Vec<_>>());
-        let direct = if self.is_on_machines() { ", and one for the visitors' own network" } else { "" };
-        let advice = format!("The machines pass them on, so add a rule with an ipBlock for each: {blocks}{direct}.");
+        let advice = "The Ingress proxy and published ports are no pods, so no selector admits them. Give the policy the annotation \
+                      skein.dev/admit-visitors: \"true\".";
         Trouble {
             id: format!("policy {}", self.about.path),
             command: self.about.command("kubectl edit networkpolicy", policy),
-            ..self.trouble("is cut off by a NetworkPolicy", &detail, &advice)
+            ..self.trouble("is cut off by a NetworkPolicy", &detail, advice)
         }
     }
 

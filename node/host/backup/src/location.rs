@@ -77,7 +77,8 @@ impl Location {
         }
         let first = |names: &[&str]| names.iter().find_map(|name| variable(name).filter(|value| !value.is_empty()));
         let (Some(key_id), Some(secret)) = (first(&["AWS_ACCESS_KEY_ID"]), first(&["AWS_SECRET_ACCESS_KEY"])) else {
-            let next = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (sudo passes them on only with -E)";
+            let next = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and pass them through sudo: \
+                        sudo --preserve-env=AWS_ACCESS_KEY_ID,AWS_SECRET_ACCESS_KEY,AWS_ENDPOINT_URL,AWS_REGION skein …";
             return Err(Error::Other(format!("there are no credentials for {text}; {next}")));
         };
         let endpoint = first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);

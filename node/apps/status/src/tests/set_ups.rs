@@ -383,7 +383,7 @@ fn what_is_meant_or_passes_in_a_moment_is_no_trouble() {
 fn the_status_has_the_last_backups_age_and_what_a_policy_must_admit() {
     assert_eq!(status_after(|inputs| back_up(inputs, 5, None)).backup, "The last good backup is 5h old.");
     let trouble = status_after(|inputs| dead_end(inputs, Some("own".into()))).troubles.remove(0);
-    assert!(trouble.advice.ends_with("10.160.1.1/32 and 10.160.2.1/32."), "{trouble:?}");
+    assert!(trouble.advice.contains("skein.dev/admit-visitors"), "{trouble:?}");
     assert_eq!(trouble.ingresses, ["site"]);
 }
 

@@ -93,7 +93,9 @@ pub(super) fn limitations(info: &SystemInfo) -> Vec<String> {
     }
     if info.docker_root_dir.as_ref().is_some_and(|dir| dir.starts_with("/var/snap/")) {
         let why = "this Docker is a snap, which does not see the files of this host: pods in the pod network or with volumes do \
-            not start. Replace it (snap remove docker; then apt-get install docker.io)";
+            not start. Removing the snap deletes all its volumes, so stop its containers and copy them first: cp -a \
+            /var/snap/docker/common/var-lib-docker/volumes /root/docker-volumes. Then replace it (snap remove docker; apt-get \
+            install docker.io), and copy each volume's _data folder into a new volume of that name";
         found.push(why.to_owned());
     }
     found
@@ -152,7 +154,9 @@ mod tests {
         let driver = Some(SystemInfoCgroupDriverEnum::NONE);
         let groupless = SystemInfo { cgroup_driver: driver, ..info(&[], "/var/lib/docker") };
         assert!(lacks_cgroups(&groupless) && limitations(&groupless)[0].contains("no control groups"));
-        assert!(limitations(&info(&[], "/var/snap/docker/common/var-lib-docker"))[0].contains("snap remove"));
+        let advice = &limitations(&info(&[], "/var/snap/docker/common/var-lib-docker"))[0];
+        let (before_removal, _) = advice.split_once("snap remove").unwrap();
+        assert!(before_removal.contains("deletes all its volumes") && before_removal.contains("cp -a"), "{advice}");
     }
 
     #[test]

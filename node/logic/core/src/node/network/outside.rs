@@ -22,9 +22,6 @@ use skein_values::time::parse_rfc3339;
 
 use super::{MAX_REPAIRED, Node};
 
-/// The most addresses that a sentence lists.
-const MAX_LISTED: usize = 16;
-
 impl Node {
     /// The LoadBalancers, oldest first.
     pub(super) fn balancers(&self) -> Vec<(NameIn, &ServiceSpec)> {
@@ -212,10 +209,7 @@ impl Node {
                 visits::targets(&self.projection.node_name(id), &own, (&seen.endpoints, &seen.policies), &others);
             policies.extend(targets.into_iter().filter(|target| target.is_http).filter_map(|target| target.policy));
         }
-        let blocks: Vec<String> = nodes.iter().take(MAX_LISTED).map(|(_, address)| format!("{address}/32")).collect();
-        let blocks = format!("{}{}", blocks.join(", "), if nodes.len() > MAX_LISTED { " and so on" } else { "" });
-        let words =
-            "keeps out the visitors that come by another node than the pod's; add a rule with an ipBlock for each node";
-        policies.iter().map(|policy| format!("NetworkPolicy {policy} {words}: {blocks}")).collect()
+        let words = "keeps out the visitors that come by another node than the pod's; annotate it with skein.dev/admit-visitors=true";
+        policies.iter().map(|policy| format!("NetworkPolicy {policy} {words}")).collect()
     }
 }
