@@ -24,6 +24,7 @@ mod address;
 mod applications;
 mod faults;
 mod gate;
+mod lifecycle;
 mod names;
 mod ways;
 
@@ -60,8 +61,9 @@ fn applications_find_each_other_and_outlive_what_happens_to_machines() -> Outcom
     let mut run = |name: &str, step: &dyn Fn(&mut Cluster) -> Outcome<String>| {
         steps.run(name, || step(&mut shared.borrow_mut()), || shared.borrow_mut().evidence());
     };
+    let of_pods = gate::STEPS.into_iter().chain(lifecycle::STEPS);
     for (name, step) in
-        STEPS.into_iter().chain(names::STEPS).chain(ways::STEPS).chain(gate::STEPS).chain(applications::STEPS)
+        STEPS.into_iter().chain(names::STEPS).chain(ways::STEPS).chain(of_pods).chain(applications::STEPS)
     {
         run(name, &step);
     }

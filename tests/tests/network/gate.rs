@@ -10,7 +10,7 @@ use super::ways::POLICIES;
 use super::{NAMESPACE, PATIENCE, Step, cluster_address, deployment, in_pod, on};
 
 /// The host of these pods. It has Docker also where the first has Podman.
-const HOST: usize = 3;
+pub(super) const HOST: usize = 3;
 
 pub(super) const STEPS: [(&str, Step); 3] = [
     ("a pod with one container is one container, until it restarts with the same address", restart_brings_the_sandbox),
@@ -27,7 +27,7 @@ fn pod(name: &str, command: &[&str]) -> Value {
 }
 
 /// Waits until a field of a pod's status has a value, and returns the status.
-fn status_with(cluster: &Cluster, name: &str, field: &str, value: &Value) -> Outcome<Value> {
+pub(super) fn status_with(cluster: &Cluster, name: &str, field: &str, value: &Value) -> Outcome<Value> {
     let look = || {
         let status = cluster.api(HOST).get(&core(NAMESPACE, &format!("pods/{name}")))?["status"].take();
         ensure(status.pointer(field) == Some(value), || status.to_string()).map(|()| status)
@@ -35,7 +35,7 @@ fn status_with(cluster: &Cluster, name: &str, field: &str, value: &Value) -> Out
     eventually(&format!("{value} at {field} of {name}"), PATIENCE, look).map(|(status, _)| status)
 }
 
-fn delete(cluster: &Cluster, name: &str) -> Outcome<()> {
+pub(super) fn delete(cluster: &Cluster, name: &str) -> Outcome<()> {
     cluster.api(HOST).delete(&core(NAMESPACE, &format!("pods/{name}"))).map(drop)
 }
 
