@@ -314,7 +314,7 @@ pub(crate) const ROWS: &[Row] = &[
     newer(
         "debug --copy-to",
         "kubectl debug solo --copy-to=twin --share-processes --image=bb:1 -c look -- sleep 100 && \
-         kubectl wait --for=condition=Ready pod/twin --timeout=50s && kubectl exec twin -c look -- cat /proc/1/cmdline",
+         kubectl wait --for=condition=Ready pod/twin --timeout=50s && kubectl exec twin -c look -- ps",
         &["condition met", "echo tick"],
     ),
     row(
