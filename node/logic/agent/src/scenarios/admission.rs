@@ -1,4 +1,4 @@
-//! The order in which pods that arrive together are admitted.
+//! Which pods a node admits, and in which order.
 
 use super::*;
 use crate::fake::CLUSTER;
@@ -17,4 +17,35 @@ fn a_bare_pod_goes_first() {
         let report = &world.reports[bare.uid(&CLUSTER).to_string().as_str()];
         assert_eq!(report.phase, Phase::Running, "write {n}");
     }
+}
+
+#[test]
+fn what_does_not_fit_fails_with_its_reason_and_stays_so() {
+    let big = json!([{"name": "web", "image": "web:1", "resources": {"requests": {"cpu": "3"}}}]);
+    let mut world = World::ready();
+    world.learn(facts_of(0, vec![value(1, Some(1), None)], &big));
+    world.work();
+    world.learn(facts_of(1, vec![value(2, Some(1), None)], &big));
+    world.work();
+    let refused = world.reports.values().find(|report| report.phase == Phase::Failed).unwrap();
+    assert_eq!((refused.reason.as_str(), world.running().len()), ("OutOfcpu", 1));
+    assert_eq!(world.agent.allocated().cpu_millis, 3000);
+    let known =
+        vec![facts_of(0, vec![value(1, Some(1), None)], &big), facts_of(1, vec![value(2, Some(1), None)], &big)];
+    world.restart(known);
+    world.work();
+    assert!(world.reports.values().any(|report| report.reason == "OutOfcpu"));
+}
+
+#[test]
+fn what_fits_once_another_has_stopped_waits_for_it() {
+    let port = json!([{"name": "web", "image": "web:1", "ports": [{"containerPort": 80, "hostPort": 80}]}]);
+    let mut world = World::ready();
+    world.learn(facts_of(0, vec![value(1, Some(1), None)], &port));
+    world.work();
+    let next = facts_of(1, vec![value(2, Some(1), None)], &port);
+    world.give(Input::Slots { changed: vec![next], removed: vec![slot(0)] });
+    assert!(world.reports.values().all(|report| report.phase != Phase::Failed));
+    world.work();
+    assert_eq!(world.runtime.running(), [id(1, 2, 0)]);
 }
