@@ -54,7 +54,8 @@ pub(crate) enum TrialError {
     #[error(transparent)]
     Stopped(#[from] Stopped),
     #[error(
-        "{machine} cannot use that witness: {source}; name a share or a bucket on a third device, to which both machines may write"
+        "{machine} cannot use that witness: {source}; name a share or a bucket on a third device, to which both machines may write. \
+         A bucket needs conditional writes, which Backblaze B2 and Garage lack"
     )]
     Unusable { machine: String, source: CallError },
     #[error(

@@ -1,6 +1,7 @@
 //! The witness in an S3 bucket. A file is created by one `PUT` with `If-None-Match: *`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
@@ -9,6 +10,10 @@ use skein_backup::Location;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{MAX_FILE_BYTES, MAX_NAMES, Store, StoreError};
+
+/// How often a `PUT` is repeated that met another one in progress, and the pause before the first repetition, which then doubles.
+const CONFLICT_RETRIES: u32 = 4;
+const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Bucket {
     location: Location,
@@ -48,11 +53,9 @@ impl Bucket {
 impl Store for Bucket {
     fn create(&self, name: &str, content: &[u8]) -> Result<bool, StoreError> {
         let path = self.path(name);
-        match self.runtime.block_on(self.client.put_opts(&path, content.to_vec().into(), PutMode::Create.into())) {
-            Ok(_) => Ok(true),
-            Err(Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(self.failed(&error)),
-        }
+        let put =
+            || self.runtime.block_on(self.client.put_opts(&path, content.to_vec().into(), PutMode::Create.into()));
+        retry_conflicts(put, std::thread::sleep).map_err(|error| self.failed(&error))
     }
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
@@ -80,5 +83,53 @@ impl Store for Bucket {
         let listing = async { self.client.list(Some(&folder)).take(MAX_NAMES).try_collect::<Vec<_>>().await };
         let files = self.runtime.block_on(listing).map_err(|error| self.failed(&error))?;
         Ok(files.iter().filter_map(|file| file.location.filename()).map(str::to_owned).collect())
+    }
+}
+
+/// Returns whether the file was created. S3 responds with 412 if it exists, and with 409 while another `PUT` is in progress, which may
+/// yet fail. `object_store` reports both as `AlreadyExists`, and only the cause tells them apart.
+fn retry_conflicts<T>(
+    mut put: impl FnMut() -> Result<T, Error>,
+    mut sleep: impl FnMut(Duration),
+) -> Result<bool, Error> {
+    let mut retries = 0;
+    loop {
+        match put() {
+            Ok(_) => return Ok(true),
+            // Some servers respond with 409 for a file that exists, so a lasting conflict means that.
+            Err(Error::AlreadyExists { source, .. }) if source.is::<Error>() || retries == CONFLICT_RETRIES => {
+                return Ok(false);
+            }
+            Err(Error::AlreadyExists { .. }) => sleep(CONFLICT_PAUSE * (1 << retries)),
+            Err(error) => return Err(error),
+        }
+        retries += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn conflict() -> Result<(), Error> {
+        Err(Error::AlreadyExists { path: String::new(), source: "409 Conflict".into() })
+    }
+
+    fn exists() -> Result<(), Error> {
+        let source = Box::new(Error::Precondition { path: String::new(), source: "412 Precondition Failed".into() });
+        Err(Error::AlreadyExists { path: String::new(), source })
+    }
+
+    #[test]
+    fn a_conflict_is_retried_and_a_failed_precondition_is_not() {
+        let created = |responses: Vec<Result<(), Error>>| {
+            let mut responses = responses.into_iter();
+            retry_conflicts(|| responses.next().unwrap(), drop).unwrap()
+        };
+        assert!(created(vec![conflict(), Ok(())]));
+        assert!(!created(vec![conflict(), exists()]));
+        assert!(!created(vec![exists()]));
+        assert!(!created((0..=CONFLICT_RETRIES).map(|_| conflict()).collect()));
     }
 }
