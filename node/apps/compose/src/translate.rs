@@ -6,6 +6,7 @@
 
 mod container;
 mod ingress;
+mod label_proxy;
 mod lan;
 mod mounts;
 mod network;

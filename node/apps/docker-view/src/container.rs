@@ -42,6 +42,8 @@ pub(crate) struct Container {
     pub(crate) name: String,
     pub(crate) image: String,
     pub(crate) labels: BTreeMap<String, String>,
+    /// See [`crate::Service::variables`].
+    pub(crate) variables: BTreeMap<String, String>,
     pub(crate) state: State,
     /// `None`: it has no check, or does not run. A pod does not tell one that is still starting from one that has failed.
     pub(crate) is_healthy: Option<bool>,
@@ -122,6 +124,7 @@ impl Container {
             name: format!("{namespace}-{}-{name}", text(&metadata["name"])),
             image: text(&spec["image"]).to_owned(),
             labels,
+            variables: BTreeMap::new(),
             state,
             is_healthy: (state == State::Running && has_check).then_some(is_ready),
             exit_code: status["state"]["terminated"]["exitCode"].as_i64().unwrap_or(0),
@@ -146,6 +149,7 @@ impl Container {
         let labels = [("project", project), ("service", service), ("container-number", &number), ("oneoff", "False")];
         self.labels.extend(labels.map(|(key, value)| (format!("com.docker.compose.{key}"), value.to_owned())));
         self.ports.extend(described.into_iter().flat_map(|it| it.ports.iter().cloned()));
+        self.variables = described.map(|it| it.variables.clone()).unwrap_or_default();
         if let Some(description) = description {
             self.networks.clone_from(&description.networks);
         }

@@ -1,7 +1,8 @@
 //! Pods as Docker's containers, for programs that find services through `docker.sock`. Nothing is stored: a [`View`] is one more
 //! projection of the state that every node has.
 //!
-//! 1. Nothing can be changed through it, and it shows no variables, commands or mounts. They hold passwords.
+//! 1. Nothing can be changed through it, and it shows no commands or mounts, and only the [variables that are routes](Service).
+//!    The others hold passwords.
 //! 2. Labels are routes, so a reader sees only its own [circle](Circles). Otherwise a namespace's user could take any host of a proxy.
 //! 3. Only the services of Compose projects are shown, and containers that were given labels. Traefik's default is to route to all that it sees.
 //! 4. A container runs only while requests should go to it: not once its pod begins to stop, or its node is lost.
@@ -52,6 +53,9 @@ pub struct Service {
     pub name: String,
     /// The ports that it or its image exposes, such as `80/tcp`.
     pub ports: BTreeSet<String>,
+    /// The variables by which nginx-proxy routes to it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub variables: BTreeMap<String, String>,
 }
 
 impl Description {

@@ -58,11 +58,14 @@ pub(crate) fn details(container: &Container) -> Value {
         state["Health"] = json!({"Status": health, "Log": []});
     }
     let ports = |value: Value| -> Value { container.ports.iter().map(|port| (port.clone(), value.clone())).collect() };
+    let mut config = json!({"Image": container.image, "Labels": container.labels, "ExposedPorts": ports(json!({}))});
+    if !container.variables.is_empty() {
+        config["Env"] = container.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    }
     json!({
         "Id": container.id, "Name": format!("/{}", container.name), "Created": time(&container.created), "State": state,
         "Image": container.image, "RestartCount": container.restarts, "Platform": "linux", "Mounts": [],
-        "Config": {"Image": container.image, "Labels": container.labels, "ExposedPorts": ports(json!({}))},
-        "HostConfig": {"NetworkMode": network_mode(container)},
+        "Config": config, "HostConfig": {"NetworkMode": network_mode(container)},
         "NetworkSettings": {"Ports": ports(Value::Null), "Networks": endpoints(container)},
     })
 }

@@ -165,3 +165,15 @@ fn filters_hold_or_are_refused() {
     assert_eq!(count(r#"{"name":["^/my_shop-my_web-1$"],"status":["running"]}"#), Ok(1));
     assert_eq!([r#"{"volume":["a"]}"#, "["].map(|filters| count(filters).unwrap_err().status()), [400; 2]);
 }
+
+#[test]
+fn the_described_variables_are_shown_and_those_of_the_pod_are_not() {
+    let description = json!({"containers": {"my-web": {"name": "web", "variables": {"VIRTUAL_HOST": "shop.lan"}}}, "project": "shop"});
+    let mut workload = pod("shop", "my-web");
+    workload["metadata"]["annotations"][DESCRIPTION_ANNOTATION] = description.to_string().into();
+    let view = View::of(circles(), [&workload], &[pod("shop", "a")]);
+    assert_eq!(
+        get(&view, "proxy", "/containers/shop-web-1/json").unwrap()["Config"]["Env"],
+        json!(["VIRTUAL_HOST=shop.lan"])
+    );
+}

@@ -45,7 +45,7 @@ impl Translator<'_> {
         self.hooks(name, &mut container);
         self.devices(pod, name, &mut container, &mut engine);
         self.mounts(pod, name, &mut container, &mut engine);
-        self.socket(name, &mut engine);
+        self.socket(name, &mut container, &mut engine);
         self.share(pod, name);
         self.prepare(pod, name, &container, &engine);
         self.label_for_node(pod, name, &container, &mut engine);

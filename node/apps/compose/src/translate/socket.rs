@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use skein_docker_view::{DESCRIPTION_ANNOTATION, Description, SHARED_LABEL, SHARED_VALUE, Service};
 
+use super::label_proxy::{LabelProxy, is_outdated_nginx_proxy, routing_variables};
 use super::{Pod, Translator, at};
 use crate::json::Json as _;
 use crate::names::label;
-use crate::proxy::{PROXY, Proxy, is_engine_socket, is_traefik_image, outdated_machine};
+use crate::proxy::{FIRST_RELEASE, PROXY, Proxy, is_engine_socket, is_traefik_image, machine_before};
 use crate::short::range;
 
 /// Where a service gets the socket that asks for it and mounts none.
@@ -52,24 +53,45 @@ impl<'a> Translator<'a> {
         self.project.model["services"].entries().filter(|one| is_traefik(one.1)).map(|one| one.0.as_str())
     }
 
-    /// Whether a Traefik reads the socket of a service: its own, or that of a filter such as docker-socket-proxy.
-    fn reads_socket_of(&self, traefik: &str, name: &str) -> bool {
+    /// Whether a proxy reads the socket of a service: its own, or that of a filter such as docker-socket-proxy.
+    fn reads_socket_of(&self, proxy: &str, name: &str) -> bool {
         let names = [Some(name), self.service(name)["container_name"].as_str()];
         let urls = Vec::from_iter(names.into_iter().flatten().map(|name| format!("tcp://{}:", name.to_lowercase())));
-        traefik == name || settings(self.service(traefik)).any(|text| urls.iter().any(|url| text.contains(url)))
+        proxy == name || settings(self.service(proxy)).any(|text| urls.iter().any(|url| text.contains(url)))
+    }
+
+    /// The proxies of the project that read the socket of a service, each with the first release that serves it.
+    fn socket_readers(&self, name: &str) -> Vec<(&'a str, u32)> {
+        let first_release = |service: &Value| {
+            LabelProxy::of(service).map(LabelProxy::first_release).or(is_traefik(service).then_some(FIRST_RELEASE))
+        };
+        let services = self.project.model["services"].entries();
+        let proxies = services.filter_map(|(proxy, service)| Some((proxy.as_str(), first_release(service)?)));
+        proxies.filter(|(proxy, _)| self.reads_socket_of(proxy, name)).collect()
     }
 
     fn wants_cluster_socket(&self, name: &str) -> bool {
         match self.service(name)["x-skein"]["socket"].as_str() {
             Some(choice) => choice == "cluster",
-            None => mounts_socket(self.service(name)) && self.traefiks().any(|one| self.reads_socket_of(one, name)),
+            None => mounts_socket(self.service(name)) && !self.socket_readers(name).is_empty(),
         }
+    }
+
+    /// A machine whose release does not yet serve the readers of a service's socket, and the release that does.
+    fn outdated_machine(&self, name: &str) -> Option<(&'a str, u32)> {
+        let release = self.socket_readers(name).into_iter().map(|(_, release)| release).max()?;
+        Some((machine_before(self.setting.cluster, release)?, release))
     }
 
     /// A service that has not asked for it runs as before until all nodes are upgraded.
     fn has_cluster_socket(&self, name: &str) -> bool {
         let has_asked = self.service(name)["x-skein"]["socket"].is_string();
-        self.wants_cluster_socket(name) && (has_asked || outdated_machine(self.setting.cluster).is_none())
+        self.wants_cluster_socket(name) && (has_asked || self.outdated_machine(name).is_none())
+    }
+
+    /// Whether a service reads the cluster's socket, be it its own or a filter's.
+    fn reads_cluster_socket(&self, name: &str) -> bool {
+        self.project.services().iter().any(|other| self.has_cluster_socket(other) && self.reads_socket_of(name, other))
     }
 
     /// Whether the cluster's socket takes the place of one of a service's mounts.
@@ -92,10 +114,24 @@ impl<'a> Translator<'a> {
 
     /// Through another machine a client would seem to come from the cluster's own private addresses, which allowlists admit.
     pub(super) fn needs_client_addresses(&self, pod: &Pod) -> bool {
-        pod.services.iter().any(|name| is_traefik(self.service(name)) || self.has_cluster_socket(name))
+        pod.services.iter().any(|name| is_traefik(self.service(name)) || self.reads_cluster_socket(name))
     }
 
-    pub(super) fn socket(&mut self, name: &str, engine: &mut Value) {
+    fn configure_label_proxy(&mut self, name: &str, container: &mut Value, engine: &mut Value) {
+        let service = self.service(name);
+        let Some(proxy) = LabelProxy::of(service).filter(|_| self.reads_cluster_socket(name)) else { return };
+        let id = format!("{}.{name}", self.setting.cluster.namespace);
+        proxy.configure(service, &id, &self.docker_networks(name), container, engine);
+        if is_outdated_nginx_proxy(service) {
+            self.warn(&at(name, "image"), "this nginx-proxy finds no address of any site; use version 1.8 or later");
+        }
+        if service["network_mode"] == "host" {
+            self.warn(&at(name, "network_mode"), ON_HOST_NETWORK.replace("Traefik", "the proxy"));
+        }
+    }
+
+    pub(super) fn socket(&mut self, name: &str, container: &mut Value, engine: &mut Value) {
+        self.configure_label_proxy(name, container, engine);
         let service = self.service(name);
         if service["network_mode"] == "host" && self.is_proxy(name) {
             self.warn(&at(name, "network_mode"), ON_HOST_NETWORK);
@@ -109,17 +145,15 @@ impl<'a> Translator<'a> {
                     "a service has the cluster's socket once; remove one",
                 );
             }
-        } else if let Some(machine) = outdated_machine(self.setting.cluster).filter(|_| self.wants_cluster_socket(name))
+        } else if let Some((machine, release)) = self.outdated_machine(name).filter(|_| self.wants_cluster_socket(name))
         {
             let what = format!(
-                "Traefik finds no services until all machines have skein 0.5; upgrade {machine}, and type up again"
+                "the proxy finds no services until all machines have skein 0.{release}; upgrade {machine}, and type up again"
             );
             self.warn(&at(name, "volumes"), what);
-        } else if mounts.next().is_some() && is_traefik(service) {
-            self.warn(
-                &at(name, "x-skein.socket"),
-                "Traefik finds none of skein's services through its machine's socket",
-            );
+        } else if mounts.next().is_some() && (is_traefik(service) || LabelProxy::of(service).is_some()) {
+            let what = "the proxy finds no address of skein's services through its machine's socket";
+            self.warn(&at(name, "x-skein.socket"), what);
         } else if mounts_socket(service)
             && service["x-skein"]["socket"].is_null()
             && self.traefiks().any(|one| !mounts_socket(self.service(one)) && !self.is_proxy(one))
@@ -211,7 +245,7 @@ impl<'a> Translator<'a> {
     pub(super) fn describe(&self, pod: &Pod, workload: &mut Value) {
         let service = |name: &String| {
             let ports = self.exposed(name).into_iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect();
-            (label(name), Service { name: name.clone(), ports })
+            (label(name), Service { name: name.clone(), ports, variables: routing_variables(self.service(name)) })
         };
         let description = Description {
             project: self.project.name.clone(),

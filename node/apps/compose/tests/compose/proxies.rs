@@ -225,3 +225,37 @@ fn a_lan_address_that_cannot_work_is_refused() {
         assert!(errors[0].starts_with("compose.yaml:2:") && errors[0].contains(why), "{errors:?}");
     }
 }
+
+#[test]
+fn caddy_and_nginx_proxy_get_the_clusters_socket_and_learn_their_networks() {
+    let project = |image: &str| {
+        let site = "{image: w, environment: {VIRTUAL_HOST: a.lan, NETWORK_ACCESS: internal, PASSWORD: hunter2}}";
+        let proxy = format!("{{image: '{image}', volumes: ['/var/run/docker.sock:/tmp/docker.sock:ro']}}");
+        format!(
+            "{{name: proxy, services: {{site: {site}, other: {{image: w, environment: {{HSTS: x}}}}, proxy: {proxy}}}}}"
+        )
+    };
+    let deployed = |image: &str| {
+        let mut world = World::default();
+        world.up(&folder(&project(image)));
+        assert_eq!(socket_of(&world, "proxy"), "/tmp/docker.sock");
+        let variable = world.template("proxy")["spec"]["containers"][0]["env"][0].take();
+        (world, variable)
+    };
+    let (_, variable) = deployed("lucaslorentz/caddy-docker-proxy:ci-alpine");
+    assert_eq!(variable, json!({"name": "CADDY_INGRESS_NETWORKS", "value": "proxy_default"}));
+
+    let (world, variable) = deployed("nginxproxy/nginx-proxy");
+    assert_eq!(variable["name"], "NGINX_CONTAINER_LABEL");
+    assert_eq!(engine(&world.template("proxy"), "proxy")["labels"][variable["value"].as_str().unwrap()], "true");
+    let shown = |service: &str| {
+        let workload =
+            world.objects.iter().find(|one| one["metadata"]["name"] == service && one["spec"]["template"].is_object());
+        json!(skein_docker_view::Description::of(workload.unwrap()).unwrap().containers[service].variables)
+    };
+    assert_eq!(shown("site"), json!({"VIRTUAL_HOST": "a.lan", "NETWORK_ACCESS": "internal"}));
+    assert_eq!(shown("other"), json!({}));
+
+    let outdated = plan_among(&World::default(), &project("jwilder/nginx-proxy:1.7-alpine"), &[]);
+    assert!(said(&outdated).contains("use version 1.8 or later"), "{}", said(&outdated));
+}

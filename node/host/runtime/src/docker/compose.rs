@@ -24,6 +24,15 @@ const NAME: &str = "compose.skein.dev/name";
 const POD: &str = "{pod}";
 /// Its weight when processors are busy, which reserves nothing.
 const CPU_SHARES: &str = "compose.skein.dev/cpu-shares";
+/// Dozzle groups by this, or by Compose's project label. With that one, Docker Compose would take the container for its own.
+const DOZZLE_GROUP: &str = "dev.dozzle.group";
+
+/// Lets Dozzle show a service's container under its project.
+pub(super) fn label_group(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
+    if spec.extras.engine.labels.contains_key(NAME) {
+        body.labels.get_or_insert_default().entry(DOZZLE_GROUP.to_owned()).or_insert_with(|| spec.namespace.clone());
+    }
+}
 
 /// The name that a container wants.
 pub(super) fn wanted_name(spec: &ContainerSpec) -> Option<String> {

@@ -118,7 +118,9 @@ pub(super) fn create_body(owner: &NodeLabels, spec: &ContainerSpec, network_of: 
         host_config: Some(resolver::configure(spec.dns.as_ref(), host_config(spec, network_of, bindings))),
         ..ContainerCreateBody::default()
     };
-    extras::apply(&spec.extras, body)
+    let mut body = extras::apply(&spec.extras, body);
+    super::compose::label_group(spec, &mut body);
+    body
 }
 
 /// Has a container made from an image's id, since the name stands for another image here.

@@ -1,0 +1,111 @@
+//! caddy-docker-proxy and nginx-proxy, which like Traefik find their upstreams through the Docker socket.
+//!
+//! Both first look for their own container, to learn its networks. They take its id from `/proc`, where the id that the cluster's
+//! socket shows does not occur. So each is told by one of its own settings instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use crate::json::Json as _;
+use crate::names::familiar;
+
+/// A service with one of these variables is a site of nginx-proxy.
+const HOST_VARIABLES: [&str; 2] = ["VIRTUAL_HOST", "VIRTUAL_HOST_MULTIPORTS"];
+/// The other variables of a site that nginx-proxy's template reads.
+const ROUTING_VARIABLES: [&str; 15] = [
+    "ACME_HTTP_CHALLENGE_LOCATION",
+    "CERT_NAME",
+    "ENABLE_HTTP_ON_MISSING_CERT",
+    "EXTERNAL_HTTPS_PORT",
+    "EXTERNAL_HTTP_PORT",
+    "HSTS",
+    "HTTPS_METHOD",
+    "NETWORK_ACCESS",
+    "SERVER_TOKENS",
+    "SSL_POLICY",
+    "VIRTUAL_DEST",
+    "VIRTUAL_PATH",
+    "VIRTUAL_PORT",
+    "VIRTUAL_PROTO",
+    "VIRTUAL_ROOT",
+];
+/// The first version of nginx-proxy that reads `NGINX_CONTAINER_LABEL`.
+const FIRST_NGINX_PROXY: (u32, u32) = (1, 8);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LabelProxy {
+    Caddy,
+    Nginx,
+}
+
+impl LabelProxy {
+    /// Recognises a proxy by its image, from whatever registry. Caddy is often built with plugins, and then known by its command.
+    pub(super) fn of(service: &Value) -> Option<Self> {
+        let runs_docker_proxy = || service["command"].texts().any(|word| word == "docker-proxy");
+        match name_and_tag(service).0.as_str() {
+            "nginx-proxy" => Some(LabelProxy::Nginx),
+            "caddy-docker-proxy" => Some(LabelProxy::Caddy),
+            _ => runs_docker_proxy().then_some(LabelProxy::Caddy),
+        }
+    }
+
+    /// The first release whose socket shows all that the proxy needs.
+    pub(super) fn first_release(self) -> u32 {
+        match self {
+            LabelProxy::Caddy => 5,
+            LabelProxy::Nginx => 6,
+        }
+    }
+
+    /// Tells the proxy how to find its own networks, unless its service does. `id` is unique among the cluster's services.
+    pub(super) fn configure(
+        self,
+        service: &Value,
+        id: &str,
+        networks: &BTreeSet<String>,
+        container: &mut Value,
+        engine: &mut Value,
+    ) {
+        let is_set = |variable: &str| !service["environment"][variable].is_null();
+        let (variable, value) = match self {
+            LabelProxy::Caddy if service["command"].texts().any(|word| word.contains("ingress-networks")) => return,
+            LabelProxy::Caddy => {
+                ("CADDY_INGRESS_NETWORKS", Vec::from_iter(networks.iter().map(String::as_str)).join(","))
+            }
+            LabelProxy::Nginx => ("NGINX_CONTAINER_LABEL", format!("skein.dev/nginx-proxy.{id}")),
+        };
+        if is_set(variable) {
+            return;
+        }
+        if self == LabelProxy::Nginx {
+            engine["labels"][&value] = "true".into();
+        }
+        container["env"].push(json!({"name": variable, "value": value}));
+    }
+}
+
+/// Whether a service's tag names a version of nginx-proxy that cannot be told which container it is.
+pub(super) fn is_outdated_nginx_proxy(service: &Value) -> bool {
+    let (_, tag) = name_and_tag(service);
+    let mut numbers = tag.split(['.', '-']).map(str::parse::<u32>);
+    let version = numbers.next().and_then(Result::ok).zip(numbers.next().and_then(Result::ok));
+    LabelProxy::of(service) == Some(LabelProxy::Nginx) && version.is_some_and(|version| version < FIRST_NGINX_PROXY)
+}
+
+/// The variables of a service that the cluster's socket shows.
+pub(super) fn routing_variables(service: &Value) -> BTreeMap<String, String> {
+    let variable = |name: &str| Some((name.to_owned(), service["environment"][name].as_str()?.to_owned()));
+    if !HOST_VARIABLES.into_iter().any(|name| variable(name).is_some()) {
+        return BTreeMap::new();
+    }
+    HOST_VARIABLES.into_iter().chain(ROUTING_VARIABLES).filter_map(variable).collect()
+}
+
+/// The last part of the image's name, and its tag.
+fn name_and_tag(service: &Value) -> (String, String) {
+    let image = familiar(service["image"].text().split('@').next().unwrap_or_default());
+    let last = image.rsplit('/').next().unwrap_or_default();
+    let (name, tag) = last.split_once(':').unwrap_or((last, ""));
+    (name.to_owned(), tag.to_owned())
+}
