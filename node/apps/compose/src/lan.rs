@@ -36,7 +36,9 @@ impl DockerNetwork {
         }
     }
 
-    pub(crate) fn has_lan_driver(&self) -> bool {
+    /// Whether it is a macvlan or an ipvlan network.
+    #[must_use]
+    pub fn has_lan_driver(&self) -> bool {
         matches!(self.driver.as_str(), "macvlan" | "ipvlan")
     }
 
