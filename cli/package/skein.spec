@@ -40,6 +40,7 @@ fi
 
 %files
 /usr/bin/skein
+/usr/lib/systemd/system/libpod-.scope.d/skein.conf
 /usr/lib/systemd/system/skein.service
 /usr/share/bash-completion/completions/skein
 /usr/share/doc/skein

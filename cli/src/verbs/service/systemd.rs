@@ -8,6 +8,9 @@ use super::unit;
 use crate::failure::Failure;
 
 const UNIT: &str = "skein.service";
+/// A drop-in for the scopes of Podman's containers, and its place beside the unit.
+const PODMAN_DROP_IN: &str = include_str!("../../../package/podman-scopes.conf");
+const PODMAN_DROP_IN_PATH: &str = "libpod-.scope.d/skein.conf";
 const SYSTEM_UNITS: &str = "/etc/systemd/system";
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
 
@@ -72,12 +75,10 @@ impl Systemd {
     /// When the file cannot be written, or systemd refuses.
     pub(super) fn install(&self, text: &str) -> Result<(), Failure> {
         if text == unit::PACKAGED && self.is_packaged() {
-            self.delete_file()?;
+            self.delete_files()?;
         } else {
-            let directory = self.path.parent().unwrap_or(&self.path);
-            fs::create_dir_all(directory)
-                .and_then(|()| fs::write(&self.path, text))
-                .map_err(|error| self.unwritable(&error))?;
+            write(&self.path, text)?;
+            write(&self.path.with_file_name(PODMAN_DROP_IN_PATH), PODMAN_DROP_IN)?;
         }
         self.run(&["daemon-reload"])?;
         self.run(&["reenable", UNIT])?;
@@ -103,7 +104,7 @@ impl Systemd {
     /// # Errors
     /// When the file cannot be deleted, or systemd refuses.
     pub(super) fn remove(&self) -> Result<(), Failure> {
-        self.delete_file()?;
+        self.delete_files()?;
         self.run(&["daemon-reload"])
     }
 
@@ -126,16 +127,17 @@ impl Systemd {
         !self.is_users && PACKAGED_UNITS.iter().any(|directory| Path::new(directory).join(UNIT).exists())
     }
 
-    fn delete_file(&self) -> Result<(), Failure> {
-        match fs::remove_file(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.unwritable(&error)),
-            _ => Ok(()),
+    fn delete_files(&self) -> Result<(), Failure> {
+        let drop_in = self.path.with_file_name(PODMAN_DROP_IN_PATH);
+        for path in [&self.path, &drop_in] {
+            match fs::remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unwritable(path, &error)),
+                _ => {}
+            }
         }
-    }
-
-    fn unwritable(&self, error: &io::Error) -> Failure {
-        Failure::new(format!("{} cannot be changed: {error}", self.path.display()))
-            .next("mend that, and run this again")
+        // This fails if the folder has other drop-ins, and it is to stay then.
+        let _ = drop_in.parent().map(fs::remove_dir);
+        Ok(())
     }
 
     fn run(&self, arguments: &[&str]) -> Result<(), Failure> {
@@ -148,4 +150,13 @@ impl Systemd {
         };
         Err(Failure::new(format!("systemctl {}: {why}", arguments[0])))
     }
+}
+
+fn write(path: &Path, text: &str) -> Result<(), Failure> {
+    let directory = path.parent().unwrap_or(path);
+    fs::create_dir_all(directory).and_then(|()| fs::write(path, text)).map_err(|error| unwritable(path, &error))
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(format!("{} cannot be changed: {error}", path.display())).next("fix that, and run this again")
 }
