@@ -40,8 +40,7 @@ pub(crate) async fn check(settings: &Settings) -> Vec<Finding> {
             let text = format!(
                 "the chain {chain} drops what it does not accept. If peers cannot reach this machine, add to its rules:"
             );
-            let rule = format!("meta l4proto '{{ tcp, udp }}' th dport {port}-{next} accept");
-            Finding::new("firewall", Level::Note, text).mended_by(format!("sudo nft insert rule {chain} {rule}"))
+            Finding::new("firewall", Level::Note, text).mended_by(accept_command(&chain, port, next))
         }));
     }
     if let Some(rules) = OwnerRules::read().await.filter(|rules| rules.restricts) {
@@ -50,6 +49,23 @@ pub(crate) async fn check(settings: &Settings) -> Vec<Finding> {
         found.extend(warnings.into_iter().map(|text| Finding::new("firewall", Level::Note, text)));
     }
     if found.is_empty() { vec![Finding::new("firewall", Level::Ok, "none was found")] } else { found }
+}
+
+/// The command that has a chain accept a range of ports. A rule of `nft` in a table of iptables would make that table unusable for
+/// iptables, and so for Docker.
+fn accept_command(chain: &str, first: u16, last: u16) -> String {
+    let iptables = match chain {
+        "ip filter INPUT" => "iptables",
+        "ip6 filter INPUT" => "ip6tables",
+        _ => {
+            return format!(
+                "sudo nft insert rule {chain} meta l4proto '{{ tcp, udp }}' th dport {first}-{last} accept"
+            );
+        }
+    };
+    ["tcp", "udp"]
+        .map(|protocol| format!("sudo {iptables} -I INPUT -p {protocol} --dport {first}:{last} -j ACCEPT"))
+        .join("; ")
 }
 
 fn finding(firewall: &str, closed: impl Iterator<Item = Port>, command: fn(&[String]) -> String) -> Finding {
@@ -134,5 +150,14 @@ mod tests {
         let chain = |name, hook, policy| json!({"chain": {"family": "inet", "table": "filter", "name": name, "hook": hook, "policy": policy}});
         let listed = json!({"nftables": [{"metainfo": {}}, chain("in", "input", "drop"), chain("a", "input", "accept"), chain("b", "forward", "drop")]});
         assert_eq!(dropping_chains(&listed), ["inet filter in"]);
+    }
+
+    #[test]
+    fn a_chain_of_iptables_is_changed_with_iptables() {
+        assert!(
+            accept_command("ip filter INPUT", 7311, 7312)
+                .starts_with("sudo iptables -I INPUT -p tcp --dport 7311:7312 -j ACCEPT; ")
+        );
+        assert!(accept_command("inet filter input", 7311, 7312).starts_with("sudo nft insert rule inet filter input "));
     }
 }

@@ -55,9 +55,7 @@ pub(crate) async fn engine(settings: &Settings) -> Vec<Finding> {
         Err(why) => return vec![problem(why).mended_by(engine_remedy(&settings.data_dir))],
     };
     let mut found: Vec<Finding> = limitations.into_iter().map(problem).collect();
-    if let Err(why) =
-        timeout(ANSWER_LIMIT, engine.try_start()).await.unwrap_or_else(|_| Err("it takes too long".into()))
-    {
+    if let Err(why) = engine.try_start(ANSWER_LIMIT).await {
         let hint =
             if advice::is_container() { "; this machine is a container, so its host must allow nesting" } else { "" };
         found.push(problem(format!("{name} starts no container: {why}{hint}")));

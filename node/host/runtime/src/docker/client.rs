@@ -66,12 +66,16 @@ impl DockerClient {
     }
 
     /// Starts a container that does nothing, and removes it. Its image of some 200 bytes stays. The error is a user-facing message.
-    pub fn try_start(&self) -> BoxFuture<'_, Result<(), String>> {
+    /// The start and the removal may each take `limit`.
+    pub fn try_start(&self, limit: std::time::Duration) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let docker = self.0.docker().await?;
             let name = format!("skein-trial-{}", std::process::id());
-            let started = trial::start_pause(&docker, &name, &tokio::sync::Mutex::default()).await;
-            started.and(remove(&docker, &name).await)
+            let late = |_| Err("it takes too long".to_owned());
+            let import = tokio::sync::Mutex::default();
+            let started =
+                tokio::time::timeout(limit, trial::start_pause(&docker, &name, &import)).await.unwrap_or_else(late);
+            started.and(tokio::time::timeout(limit, remove(&docker, &name)).await.unwrap_or_else(late))
         })
     }
 
