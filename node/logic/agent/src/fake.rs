@@ -320,6 +320,7 @@ pub(super) struct World {
     pub(super) reports: BTreeMap<String, PodStatus>,
     pub(super) bids: BTreeSet<Bid>,
     pub(super) events: Vec<Event>,
+    pub(super) lease_request: Option<skein_model::lease::Request>,
 }
 
 impl World {
@@ -329,7 +330,7 @@ impl World {
         let agent = Agent::new(config(), random::from_seed(1));
         let runtime = FakeRuntime { healthy: true, ..FakeRuntime::default() };
         let (reports, bids, events) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        let mut world = World { agent, runtime, now, reports, bids, events };
+        let mut world = World { agent, runtime, now, reports, bids, events, lease_request: None };
         world.give(Input::Runtime(RuntimeEvent::Capacity(capacity())));
         world.give(Input::CaughtUp);
         world
@@ -359,7 +360,8 @@ impl World {
                 Output::Bids(bids) => self.bids = bids,
                 Output::Event(event) => self.events.push(event),
                 Output::SlotRequest(slot) => self.give(Input::Slots { changed: Vec::new(), removed: vec![slot] }),
-                Output::Capacity(_) | Output::Devices | Output::LeaseRequest(_) | Output::Fences(_) => {}
+                Output::LeaseRequest(request) => self.lease_request = Some(request),
+                Output::Capacity(_) | Output::Devices | Output::Fences(_) => {}
             }
         }
     }

@@ -113,6 +113,8 @@ pub(super) struct Pod {
     overdue: bool,
     /// Whether a shutdown has stopped it before its work was done.
     is_interrupted: bool,
+    /// Why its node has killed its containers for good. If it fails then, that counts as a disruption.
+    disruption: Option<String>,
     /// Whether its machine is shutting down, and it is to run no more until the next start.
     is_halted: bool,
     /// Whether it held its lease when that was last logged.
@@ -159,6 +161,7 @@ impl Pod {
             is_halted: false,
             logged_lease: None,
             is_interrupted: false,
+            disruption: None,
             again: false,
             given_grace: None,
         }

@@ -28,6 +28,7 @@ impl Pod {
             self.gates_passed = before.ready;
             self.ip.clone_from(&before.ip);
             self.is_interrupted = before.reason == super::halt::INTERRUPTED;
+            self.disruption = self.is_interrupted.then(|| before.message.clone());
             self.overdue = self.is_interrupted || before.reason == super::deadline::DEADLINE_EXCEEDED;
             if before.reason == EVICTED {
                 (self.overdue, self.storage) = (true, Storage::Exceeded(before.message.clone()));

@@ -22,10 +22,11 @@ impl Pod {
         if is_held {
             return ctx.wake_at(until);
         }
-        if self.kill(ctx) {
-            let message = "Killed its containers: no leader with a majority of the voters has renewed its lease";
-            self.event(true, "LeaseExpired", message.to_owned(), ctx);
-        }
+        self.kill(
+            "LeaseExpired",
+            "Killed its containers: no leader with a majority of the voters has renewed its lease",
+            ctx,
+        );
     }
 
     fn log_lease(&mut self, is_held: bool) {
@@ -41,21 +42,21 @@ impl Pod {
     /// Kills its containers if a replicated volume has failed or was taken over, or if a claim has another folder now. They start again
     /// on the next mount.
     pub(crate) fn enforce_mounts(&mut self, ctx: &mut Context<'_>) {
-        if ctx.sources.unmounted().is_some() && self.kill(ctx) {
+        if ctx.sources.unmounted().is_some() {
             let message =
                 "Killed its containers: a replicated volume has failed here, or another node is its primary now";
-            self.event(true, "VolumeLost", message.to_owned(), ctx);
+            self.kill("VolumeLost", message, ctx);
         }
         let Some(template) = &self.template else { return };
-        if self.volumes.forget_old_folders(&template.spec, &ctx.sources) && self.kill(ctx) {
+        if self.volumes.forget_old_folders(&template.spec, &ctx.sources) {
             let message =
                 "Killed its containers: they had the folder of a deleted claim, and another claim has its name now";
-            self.event(true, "VolumeLost", message.to_owned(), ctx);
+            self.kill("VolumeLost", message, ctx);
         }
     }
 
-    /// Returns whether a container was running.
-    fn kill(&mut self, ctx: &mut Context<'_>) -> bool {
+    /// Kills the containers, with an event if one was running.
+    fn kill(&mut self, reason: &'static str, message: &str, ctx: &mut Context<'_>) {
         let (restarts, mut killed) = (self.policy() != RestartPolicy::Never, false);
         for container in self.all_mut() {
             let Some(instance) = container.current.as_mut().filter(|instance| instance.is_running()) else { continue };
@@ -66,7 +67,10 @@ impl Pod {
                 container.must_end = Some(MustEnd::Fenced);
             }
         }
-        killed
+        if killed {
+            self.disruption = (!restarts).then(|| message.to_owned());
+            self.event(true, reason, message.to_owned(), ctx);
+        }
     }
 
     /// Adds to its status that it waits for its lease, if it does.

@@ -47,6 +47,9 @@ impl Pod {
         }
         let (reason, message) = match &self.admission {
             Admission::Refused(reason, message) => (reason.clone(), message.clone()),
+            Admission::Admitted if self.disruption.is_some() && self.phase() == Phase::Failed => {
+                (INTERRUPTED.to_owned(), self.disruption.clone().unwrap_or_default())
+            }
             Admission::Admitted if self.is_interrupted => (INTERRUPTED.to_owned(), INTERRUPTED_MESSAGE.to_owned()),
             Admission::Admitted if self.overdue => match &self.storage {
                 Storage::Exceeded(message) => (EVICTED.to_owned(), message.clone()),

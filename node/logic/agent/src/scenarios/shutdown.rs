@@ -75,3 +75,22 @@ fn an_interrupted_job_has_failed_whatever_its_exit_code() {
     world.work();
     assert_eq!((world.report().phase, world.report().reason.as_str()), (Phase::Failed, "Terminated"));
 }
+
+#[test]
+fn a_job_that_is_killed_for_its_lease_was_disrupted() {
+    let template = json!({"spec": {"containers": [{"name": "web", "image": "web:1"}], "restartPolicy": "Never"}});
+    let template = PodTemplateSpec::of(&template).map(Arc::new);
+    let mut world = World::ready();
+    world.learn(super::SlotInputs { template, needs_lease: true, ..mine(0) });
+    world.work();
+    let request = world.lease_request.take().expect("it requests a lease");
+    let tickets = request.wanted.iter().map(|(ticket, _)| *ticket).collect();
+    world.give(Input::Granted(skein_model::lease::Grant { id: request.id, tickets, renews_only: false }));
+    world.work();
+    assert_eq!(world.running().len(), 1);
+    world.pass(60_000);
+    world.work();
+    let report = world.report();
+    assert_eq!((report.phase, report.reason.as_str()), (Phase::Failed, "Terminated"));
+    assert!(report.message.contains("lease"), "{}", report.message);
+}

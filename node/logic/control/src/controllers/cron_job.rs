@@ -67,6 +67,11 @@ impl<'v> CronJob<'v> {
         self.jobs().filter(|(_, job)| job.finished().is_none()).map(|(key, _)| key)
     }
 
+    /// Those of them that it has started itself. As in Kubernetes, `concurrencyPolicy` ignores Jobs that were started by hand.
+    fn active_on_schedule(self) -> impl Iterator<Item = &'v ObjectKey> {
+        self.active().filter(move |job| scheduled_ms(self.key, job).is_some())
+    }
+
     /// Whether this side of a partition makes its Jobs.
     fn runs_here(self, view: &View) -> bool {
         minority::runs_here(view, &self.spec.origin, || minority::was_cut_before(view, self.spec.born.millis()))
@@ -153,7 +158,7 @@ fn due(
         warn_once(builder, "MissSchedule", &format!("Missed scheduled time to start a job: {}", rfc3339(due_ms)));
         return None;
     }
-    if due_ms.is_some() && spec.concurrency == Concurrency::Forbid && cron_job.active().next().is_some() {
+    if due_ms.is_some() && spec.concurrency == Concurrency::Forbid && cron_job.active_on_schedule().next().is_some() {
         let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
         warn_once(builder, "JobAlreadyActive", message);
         return None;
@@ -181,8 +186,7 @@ fn make_job(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>, due_ms: u64) {
         return builder.event(key, true, "FailedCreate", message, SOURCE);
     }
     if spec.concurrency == Concurrency::Replace {
-        // As in Kubernetes, a Job that was started by hand is not replaced.
-        for active in cron_job.active().filter(|job| scheduled_ms(key, job).is_some()) {
+        for active in cron_job.active_on_schedule() {
             builder.ending.insert(active.clone());
             builder.event(key, false, "SuccessfulDelete", format!("Deleted job {}", active.name()), SOURCE);
         }

@@ -35,7 +35,7 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
             |next_ms| format!("The next is for {}.", rfc3339(next_ms)),
         )),
     }
-    if spec.concurrency == Concurrency::Forbid && !active.is_empty() {
+    if spec.concurrency == Concurrency::Forbid && cron_job.active_on_schedule().next().is_some() {
         sentences
             .push("A Job whose time comes before that has ended waits for it (concurrencyPolicy: Forbid).".to_owned());
     }

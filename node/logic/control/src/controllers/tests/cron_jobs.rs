@@ -114,14 +114,16 @@ fn overlapping_runs_follow_the_concurrency_policy() {
 }
 
 #[test]
-fn replace_spares_a_job_started_by_hand() {
-    let mut world = World::new(2);
-    let key = cron_job(&mut world, &json!({"concurrencyPolicy": "Replace"}));
-    let by_hand = super::jobs::job(&mut world, &json!({}));
-    let owner = crate::controllers::builder::made_by(&key, &world.store.cluster());
-    world.edit(&by_hand, &[owner]);
-    pass(&mut world, MINUTE);
-    assert!(world.store.is_live(&by_hand) && event_count(&world, "SuccessfulCreate") == 1);
+fn a_job_started_by_hand_is_neither_replaced_nor_waited_for() {
+    for policy in ["Replace", "Forbid"] {
+        let mut world = World::new(2);
+        let key = cron_job(&mut world, &json!({ "concurrencyPolicy": policy }));
+        let by_hand = super::jobs::job(&mut world, &json!({}));
+        let owner = crate::controllers::builder::made_by(&key, &world.store.cluster());
+        world.edit(&by_hand, &[owner]);
+        pass(&mut world, MINUTE);
+        assert!(world.store.is_live(&by_hand) && event_count(&world, "SuccessfulCreate") == 1, "{policy}");
+    }
 }
 
 #[test]
