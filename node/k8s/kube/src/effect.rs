@@ -43,13 +43,16 @@ pub fn warning_of_class(resource: &Resource, class: &Map<String, Value>) -> Opti
     Some(format!("skein stores this {} but {what}", resource.kind_name))
 }
 
-/// The warning for a PersistentVolume of a driver that cannot be mounted.
+/// The warning for a PersistentVolume of a driver that cannot be mounted, or with an annotation that has no effect.
 #[must_use]
 pub fn warning_of_volume(resource: &Resource, object: &Map<String, Value>) -> Option<String> {
-    let spec = object
-        .get("spec")
-        .filter(|spec| resource.stored_kind == kind::VOLUME_KIND && spec["csi"]["driver"] != PROVISIONER)?;
-    Some(format!("skein stores this PersistentVolume but binds it to no claim: {}", Share::of(spec)?.err()?))
+    const GID: &str = "pv.beta.kubernetes.io/gid";
+    let spec = object.get("spec").filter(|_| resource.stored_kind == kind::VOLUME_KIND)?;
+    if let Some(Err(why)) = Share::of(spec).filter(|_| spec["csi"]["driver"] != PROVISIONER) {
+        return Some(format!("skein stores this PersistentVolume but binds it to no claim: {why}"));
+    }
+    object.get("metadata")?["annotations"].get(GID)?;
+    Some(format!("the annotation {GID} has no effect; name that group in the pods' securityContext.supplementalGroups"))
 }
 
 /// The warning for a Service that another load balancer is to offer.
@@ -152,5 +155,19 @@ mod tests {
         documented.sort_unstable();
         kinds.sort_unstable();
         assert_eq!(documented, kinds, "docs/reference/kinds.md");
+    }
+
+    #[test]
+    fn the_group_annotation_of_a_volume_gets_a_warning() {
+        let volumes = &crate::resource::PERSISTENT_VOLUMES;
+        let warning = |annotations: Value| {
+            let volume = serde_json::json!({"metadata": {"annotations": annotations}, "spec": {"nfs": {"server": "nas", "path": "/a"}}});
+            warning_of_volume(volumes, volume.as_object()?)
+        };
+        assert!(
+            warning(serde_json::json!({"pv.beta.kubernetes.io/gid": "1234"}))
+                .is_some_and(|text| text.contains("supplementalGroups"))
+        );
+        assert_eq!(warning(Value::Null), None);
     }
 }

@@ -70,7 +70,9 @@ pub(super) fn status(pod: &Value) -> String {
     // Iterate in reverse, so that the first container with a reason wins.
     for container in containers.iter().rev().filter(|_| init.is_none()) {
         let state = &container["state"];
-        if let Some(reason) = text_of(&state["waiting"]["reason"]) {
+        if is_restarting(container) {
+            word = ended(&container["lastState"]["terminated"]);
+        } else if let Some(reason) = text_of(&state["waiting"]["reason"]) {
             reason.clone_into(&mut word);
         } else if state["terminated"].is_object() {
             word = ended(&state["terminated"]);
@@ -88,6 +90,13 @@ pub(super) fn status(pod: &Value) -> String {
         word = if text_of(&status["reason"]) == Some("NodeLost") { "Unknown".into() } else { "Terminating".into() };
     }
     word
+}
+
+/// Whether a container has ended and nothing keeps it from starting again. A kubelet reports it as terminated until then.
+fn is_restarting(container: &Value) -> bool {
+    let waiting = &container["state"]["waiting"];
+    let is_starting = matches!(text_of(&waiting["reason"]), Some("ContainerCreating" | "PodInitializing"));
+    is_starting && text_of(&waiting["message"]).is_none() && container["lastState"]["terminated"].is_object()
 }
 
 /// The status of the first unfinished init container, if any.

@@ -180,6 +180,9 @@ fn sidecars_count_with_the_containers() {
     assert_eq!(shown("False", &json!([up, busy]), &waits), "1/3 Init:1/2 1");
     assert_eq!(shown("True", &json!([up, done]), &runs), "3/3 Running 1");
     assert_eq!(shown("True", &json!([down, done]), &runs), "2/3 Init:CrashLoopBackOff 2");
+    let killed =
+        json!({"state": waits["state"], "lastState": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}});
+    assert!(shown("True", &json!([up, done]), &killed).contains(" OOMKilled "));
 }
 
 #[test]
