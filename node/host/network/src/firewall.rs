@@ -32,16 +32,23 @@ impl Firewall {
     /// # Errors
     /// When `nft` fails. The next call writes the whole table.
     pub async fn apply(&mut self, plan: &Plan) -> Result<(), CommandError> {
-        let table = Table::of(plan);
+        let mut table = Table::of(plan);
         let old = match self.written.take() {
             Some(old) => old,
             // An earlier daemon may have left a table, including session affinity state.
             None => self.listed().await?,
         };
         let change = table.change_from(&old);
-        if !change.is_empty() && run_script(change).await.is_err() {
-            // Another program has changed it, or an earlier release wrote it.
+        // If the change fails, another program has changed the table, or an earlier release wrote it.
+        if !change.is_empty()
+            && run_script(change).await.is_err()
+            && let Err(error) = run_script(table.whole()).await
+        {
+            if !table.remove_optional_rules() {
+                return Err(error);
+            }
             run_script(table.whole()).await?;
+            tracing::warn!(%error, "open connections are reset when a virtual IP follows its pod; is nft_dup_ipv4 missing?");
         }
         self.written = Some(table);
         self.firewalld.range = Some(plan.node.cluster);

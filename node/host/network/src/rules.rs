@@ -1,10 +1,11 @@
 //! Generates the nftables table for a plan, and the script that turns one table into the next.
 //!
 //! The output is for `nft -f -`, which applies it atomically, unless it must be `split`. Each part is documented where it is
-//! built: `base` has the static rules, `services`, `policies` and `internet` the rest. `nft list table ip skein` shows the same
+//! built: `base` has the static rules, `services`, `handover`, `policies` and `internet` the rest. `nft list table ip skein` shows the same
 //! names.
 
 mod base;
+mod handover;
 mod internet;
 mod policies;
 mod services;
@@ -72,6 +73,7 @@ impl Table {
         services::add_outside(&mut table, plan);
         services::add_host_ports(&mut table, &plan.host_ports);
         services::add(&mut table, plan);
+        handover::add(&mut table, &plan.outside.addresses);
         policies::add(&mut table, &plan.policies);
         internet::add(&mut table, plan);
         for pod in &plan.pods {
@@ -98,6 +100,11 @@ impl Table {
                 .map(|name| (name, String::new()))
                 .collect(),
         }
+    }
+
+    /// Removes the rules that need a kernel module which skein does not require. Returns whether there were any.
+    pub fn remove_optional_rules(&mut self) -> bool {
+        self.chains.remove(handover::FORWARD_CHAIN).is_some()
     }
 
     /// The script that rebuilds the table from scratch. Session affinity state is lost.

@@ -123,6 +123,22 @@ pub struct LanAddress {
     pub penalty: Penalty,
     /// Whether the packet filter here takes what is sent to it. Otherwise that goes to whoever has it on the LAN.
     pub is_translated: bool,
+    /// This node's part in keeping connections open while the address moves to another pod's node.
+    #[serde(default)]
+    pub handover: Handover,
+}
+
+/// With `externalTrafficPolicy: Local`, an address follows its pod, but open connections are known only to the old pod's node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Handover {
+    /// No pod behind the address is terminating on a node that has lost the address.
+    #[default]
+    None,
+    /// Only terminating pods run here. They finish their connections, and new clients retry until they reach the next holder.
+    Draining,
+    /// Packets of connections that are unknown here are passed on to these draining nodes, which respond to the clients directly.
+    ForwardTo(BTreeSet<Ipv4Addr>),
 }
 
 impl LanAddress {
@@ -137,6 +153,7 @@ impl LanAddress {
             can_serve: true,
             penalty: Penalty::default(),
             is_translated: true,
+            handover: Handover::None,
         }
     }
 }

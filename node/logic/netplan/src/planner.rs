@@ -23,12 +23,14 @@ use super::service::{ServiceSpec, ServiceType};
 use super::subnet::{ClusterRange, Subnets, address_of_node};
 
 mod addresses;
+mod handover;
 mod terminating;
 
 pub use self::addresses::Connectivity;
 
 /// Why nobody gets one of [`Host::kept_ports`].
-pub const KEPT: &str = "a process of this machine listens there, or did within the last minute";
+pub const KEPT: &str =
+    "a process of this machine listens there, or did within the last minute, or the setting reserved-ports names it";
 
 /// This machine's pod network capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +47,7 @@ pub struct Host {
     pub networks: Vec<Ipv4Net>,
     /// The local ports with a listener other than skein's pod network.
     pub ports_in_use: BTreeSet<(Protocol, u16)>,
-    /// The ports that stay its programs' while these restart.
+    /// The ports that stay its programs' while these restart, and those that its settings reserve.
     pub kept_ports: BTreeSet<(Protocol, u16)>,
     /// See [`Outside::spared`]. These leave the port free at its other addresses.
     pub inner_listeners: BTreeSet<(Ipv4Addr, Protocol, u16)>,
@@ -321,7 +323,7 @@ fn service(name: &NameIn, spec: &ServiceSpec, endpoints: &Endpoints, node_name: 
         ports.push(plan::ServicePort {
             protocol: port.protocol,
             port: port.port,
-            node_port: port.node_port.filter(|_| spec.is_on_nodes()),
+            node_port: spec.open_node_port(port),
             on_nodes: spec.kind == ServiceType::LoadBalancer,
             endpoints: backends(&|one| one.ports.get(i).copied().flatten()),
         });
@@ -405,12 +407,24 @@ mod tests {
         settings: Option<Value>,
         observed: &Observed,
     ) -> (Plan, BTreeSet<PortRejection>) {
+        planned_with_terminating(services, in_use, settings, observed, &[])
+    }
+
+    /// The pods on the nodes `terminating` are being stopped.
+    fn planned_with_terminating(
+        services: &[(&str, Value)],
+        in_use: &[u16],
+        settings: Option<Value>,
+        observed: &Observed,
+        terminating: &[u8],
+    ) -> (Plan, BTreeSet<PortRejection>) {
         let mut endpoints = Endpoints::default();
         for n in 1..=2 {
-            let pod = json!({
+            let mut pod = json!({
                 "metadata": {"name": format!("web-{n}"), "labels": {"app": "web"}}, "spec": {"nodeName": format!("n{n}")},
                 "status": {"podIP": format!("10.160.{n}.2"), "conditions": [{"type": "Ready", "status": "True"}]},
             });
+            pod["metadata"]["deletionTimestamp"] = terminating.contains(&n).then_some("2026-01-01T00:00:00Z").into();
             endpoints.pod(&name(&format!("web-{n}")), PodFacts::of(&pod));
         }
         let mut order = Vec::new();
@@ -429,7 +443,7 @@ mod tests {
             port: 7311,
             mtu: 1420,
             names_port: 53,
-            networks: Vec::new(),
+            networks: vec!["192.168.1.0/24".parse().unwrap()],
             ports_in_use: in_use.iter().map(|port| (Protocol::Tcp, *port)).collect(),
             kept_ports: [(Protocol::Tcp, 8443)].into(),
             inner_listeners: [53, 631].map(|port| (Ipv4Addr::LOCALHOST, Protocol::Tcp, port)).into(),
@@ -550,5 +564,21 @@ mod tests {
         let older = Older { policies: [("shop".into(), "old".into())].into(), ..Older::default() };
         let policies = [policy("shop/old/1", vec![pod(2), pod(3)]), policy("shop/new", vec![pod(3), pod(4)])];
         assert_eq!(older.proxy_clients(&policies), BTreeSet::from([pod(2)]));
+    }
+
+    #[test]
+    fn connections_of_a_terminating_pod_outlast_the_move_of_its_local_address() {
+        let handover = |policy: &str, terminating: &[u8]| {
+            let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": policy, "ports": [{"port": 8080}]});
+            let settings = Some(json!({"range": "192.168.1.240"}));
+            let (plan, _) =
+                planned_with_terminating(&[("web", spec)], &[], settings, &Observed::default(), terminating);
+            plan.outside.addresses[0].handover.clone()
+        };
+        assert_eq!(handover("Local", &[1]), plan::Handover::Draining);
+        assert_eq!(handover("Local", &[2]), plan::Handover::ForwardTo([Ipv4Addr::new(192, 168, 1, 2)].into()));
+        for (policy, terminating) in [("Local", &[][..]), ("Local", &[1, 2]), ("Cluster", &[1])] {
+            assert_eq!(handover(policy, terminating), plan::Handover::None);
+        }
     }
 }

@@ -129,6 +129,17 @@ pub enum Target {
 }
 
 impl ServiceSpec {
+    /// The node port that answers for one of its ports.
+    ///
+    /// Nobody has asked for that of a Compose project's published port, and it would lead around a firewall that closes this port. So
+    /// it answers only where `up` may have named it instead: while the port is another Service's, and for a namespace's user.
+    #[must_use]
+    pub fn open_node_port(&self, port: &Port) -> Option<u16> {
+        let is_published = self.is_of_project && self.kind == ServiceType::LoadBalancer;
+        let is_substitute = self.waits_for.contains(&(port.protocol, port.port)) || self.confinement.is_some();
+        port.node_port.filter(|_| self.is_on_nodes() && (!is_published || is_substitute))
+    }
+
     /// Reads a Service.
     #[must_use]
     pub fn of(service: &Value) -> Self {
@@ -305,5 +316,20 @@ mod tests {
             json!({"spec": {"type": "ExternalName", "externalName": "db.example.org.", "clusterIP": "10.1.0.9"}});
         let outside = ServiceSpec::of(&outside);
         assert_eq!((outside.address, outside.external_name.as_str()), (None, "db.example.org"));
+    }
+
+    #[test]
+    fn a_projects_published_port_has_a_node_port_only_while_it_waits() {
+        let open = |kind: &str, labels: Value, waits_for: &str| {
+            let spec = ServiceSpec::of(&serde_json::json!({
+                "metadata": {"labels": labels, "annotations": {WAITS_FOR: waits_for}},
+                "spec": {"type": kind, "ports": [{"port": 8080, "nodePort": 30080}]},
+            }));
+            spec.open_node_port(&spec.ports[0]).is_some()
+        };
+        let of_project = || serde_json::json!({"compose.skein.dev/project": "shop"});
+        assert!(!open("LoadBalancer", of_project(), ""));
+        assert!(open("LoadBalancer", of_project(), "tcp/8080"));
+        assert!(open("NodePort", of_project(), "") && open("LoadBalancer", Value::Null, ""));
     }
 }

@@ -68,6 +68,8 @@ pub(super) fn add(table: &mut Table, node: &Node, outside: &Outside) {
     ];
     refuse.extend(moving.iter().map(|moving| format!("ip daddr {moving} goto no-endpoint")));
     table.hook("refuse-fwd", "filter hook forward priority -1", refuse.clone());
+    // The copies that `handover` passes on are not tracked.
+    refuse.insert(0, "ct state untracked accept".to_owned());
     table.hook("refuse-out", "filter hook output priority -1", refuse);
     table.chain(
         "no-endpoint".to_owned(),

@@ -143,7 +143,7 @@ fn a_service_without_endpoints_is_refused_with_a_reset() {
     let table = table_of(vec![service(vec![port(Protocol::Tcp, 80, Vec::new())])]);
     assert_eq!(table.leads("services", "10.95.0.10 . tcp . 80"), None);
     for hook in ["refuse-fwd", "refuse-out"] {
-        assert_eq!(table.rules(hook)[0], "ip daddr 10.95.0.0/16 goto no-endpoint");
+        assert!(table.rules(hook).contains(&"ip daddr 10.95.0.0/16 goto no-endpoint"));
     }
     assert_eq!(table.rules("no-endpoint")[0], "meta l4proto tcp reject with tcp reset");
 }
@@ -556,4 +556,19 @@ fn a_confined_address_leads_only_the_pods_of_its_namespace_and_never_to_anothers
     assert_eq!(table.rules("confined"), [rule]);
     let without_pods = table_of(vec![confined("default/web", Vec::new())]);
     assert_eq!(without_pods.rules("fixed-default/web/tcp-any"), ["fib daddr type != local dnat to 10.95.0.10"]);
+}
+
+#[test]
+fn unknown_connections_to_an_address_go_to_the_draining_node_which_drops_the_rest() {
+    use crate::plan::Handover;
+
+    let with = |handover| {
+        let addresses = vec![LanAddress { handover, ..LanAddress::new(Ipv4Addr::new(192, 168, 1, 240)) }];
+        Table::of(&Plan { outside: Outside { addresses, ..Outside::default() }, ..plan() })
+    };
+    let mut holder = with(Handover::ForwardTo([Ipv4Addr::new(192, 168, 1, 2)].into()));
+    assert!(holder.rules("handover-fwd")[0].ends_with("syn == 0 ip ttl > 4 ip ttl set 4 dup to 192.168.1.2 drop"));
+    assert!(with(Handover::Draining).rules("handover-drain")[0].ends_with("ct state invalid,new drop"));
+    assert!(holder.remove_optional_rules());
+    assert_eq!(holder, with(Handover::None));
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::Sources;
+use super::{Sources, handover};
 use crate::arp::ArpState;
 use crate::endpoints::{NameIn, Obstacle};
 use crate::plan::{LanAddress, Penalty, Reach, Service, ServicePort};
@@ -46,6 +46,9 @@ pub(super) fn plan(services: &BTreeMap<NameIn, Service>, from: &Sources<'_>) -> 
         // Without any pod the address stays where it is, and refuses.
         let has_pod = |port: &ServicePort| port.endpoints.is_empty() || port.endpoints.iter().any(|end| end.here);
         one.can_serve &= service.external == Reach::Cluster || service.ports.iter().all(has_pod);
+        if service.external == Reach::Local {
+            handover::add_service(one, name, from);
+        }
         obstacles.push(from.endpoints.least_obstacle(name));
     }
     if let Some(address) = from.exposure.lan.api.filter(|address| from.api.is_some() || all.contains_key(address)) {
