@@ -22,7 +22,7 @@ const API_PORT: u16 = 7443;
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
 /// The keys allowed in the file.
-const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, max-pods, name, site, roams, trash-days, state-limit, log, seal-key, passphrase-file, devices";
+const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, max-pods, name, site, roams, trash-days, state-limit, log, seal-key, passphrase-file, reserved-ports, devices";
 /// The environment variable for the passphrase.
 const PASSPHRASE: &str = "SKEIN_PASSPHRASE";
 /// The variables for the flags of the same names.
@@ -61,6 +61,7 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         roams: flags.roams.or(file.roams),
         trash_days: flags.trash_days.or(file.trash_days),
         state_limit: flags.state_limit.or(file.state_limit),
+        reserved_ports: file.reserved_ports,
         devices: file.devices,
         join: None,
         discard: false,
@@ -166,6 +167,7 @@ struct FileSettings {
     roams: Option<bool>,
     trash_days: Option<u32>,
     state_limit: Option<u64>,
+    reserved_ports: Vec<u16>,
     devices: DeviceSettings,
     log: Option<String>,
     seal_key: Option<PathBuf>,
@@ -217,6 +219,10 @@ impl FileSettings {
             }
             "state-limit" => self.state_limit = Some(units::state_limit(text(value, "a size such as \"4Gi\"")?)?),
             "roams" => self.roams = Some(value.as_bool().ok_or_else(|| expected("true or false", value))?),
+            "reserved-ports" => {
+                let list = value.as_array().ok_or_else(|| expected("a list such as [80, 443]", value))?;
+                self.reserved_ports = list.iter().map(port).collect::<Result<_, _>>()?;
+            }
             "devices" => {
                 let read = value.clone().try_into::<DeviceSettings>();
                 self.devices = read.map_err(|error| error.to_string().trim().replace('\n', " "))?;
@@ -236,6 +242,11 @@ impl FileSettings {
 fn address(value: &Value) -> Result<SocketAddr, String> {
     let wanted = "an address such as \"192.0.2.7:7311\"";
     text(value, wanted)?.parse().map_err(|_| expected(wanted, value))
+}
+
+fn port(value: &Value) -> Result<u16, String> {
+    let port = value.as_integer().and_then(|port| u16::try_from(port).ok());
+    port.filter(|port| *port > 0).ok_or_else(|| expected("a port from 1 to 65535", value))
 }
 
 fn text<'a>(value: &'a Value, wanted: &str) -> Result<&'a str, String> {
@@ -281,7 +292,7 @@ mod tests {
         let text = "listen = \"[::]:1\"\napi = \"0.0.0.0:2\"\nadvertise = [\"192.0.2.1:3\"]\nruntime = \"docker\"\n\
                     docker-host = \"unix:///d.sock\"\npod-range = \"10.32.0.0/12\"\nname = \"n\"\nlog = \"warn\"\n\
                     site = \"home\"\nroams = true\ntrash-days = 1\nmax-pods = 200\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n\
-                    state-limit = \"4Gi\"\n\
+                    state-limit = \"4Gi\"\nreserved-ports = [80, 443]\n\
                     devices = { nvidia-shares = 4, named = { coral = { paths = [\"/dev/apex_0\"] } } }\n";
         let settings = read(text).unwrap();
         assert_eq!(settings.advertise, ["192.0.2.1:3".parse().unwrap()]);
@@ -289,6 +300,8 @@ mod tests {
         assert_eq!(settings.max_pods, Some(200));
         assert_eq!(settings.state_limit, Some(4 << 30));
         assert!(read("state-limit = \"4\"").is_err() && read("state-limit = \"much\"").is_err());
+        assert_eq!(settings.reserved_ports, [80, 443]);
+        assert!(read("reserved-ports = 80").is_err() && read("reserved-ports = [65536]").is_err());
         assert!(read("max-pods = 0").is_err() && read("max-pods = 251").is_err());
         for key in KEYS.split(", ") {
             assert!(text.contains(&format!("{key} = ")), "{key}");

@@ -77,6 +77,8 @@ pub struct DaemonConfig {
     pub pod_range: Option<PodRange>,
     /// How many pods it takes; 110 by default.
     pub max_pods: Option<u32>,
+    /// The ports that neither the Ingress proxy nor a LoadBalancer gets on this machine.
+    pub reserved_ports: Vec<u16>,
     /// The node's name; the machine's if there is none.
     pub name: Option<String>,
     /// The node's site; by default it finds that out.
@@ -119,6 +121,7 @@ impl DaemonConfig {
             docker_host: None,
             pod_range: None,
             max_pods: None,
+            reserved_ports: Vec::new(),
             name: Some(name.to_owned()),
             site: None,
             roams: None,
@@ -307,7 +310,7 @@ fn set_state_aside(dir: &Path, old_id: Option<NodeId>) -> Result<(), IdentityErr
 
 /// Opens the state. If it is damaged and other members have it too, the files are set aside, and the node starts as after a lost disk.
 fn open_state(dir: &std::path::Path, is_member: bool) -> Result<(disk::Database, disk::Rows), DaemonError> {
-    match disk::open(dir) {
+    match disk::open_after_predecessor(dir) {
         Err(error) if error.is_damage() && is_member && !identity::load_addresses(dir).is_empty() => {
             let when = skein_kube::time::rfc3339(api::state::now_ms()).replace(':', "-");
             let kept = disk::set_aside(dir, &when)?;

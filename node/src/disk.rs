@@ -164,6 +164,19 @@ pub fn open(dir: &Path) -> Result<(Database, Rows), DiskError> {
     })
 }
 
+/// As [`open`], but waits a moment for the lock. A daemon that was just killed holds it until the kernel has ended all its threads.
+pub(crate) fn open_after_predecessor(dir: &Path) -> Result<(Database, Rows), DiskError> {
+    const RETRIES: u32 = 20;
+    const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
+    for _ in 0..RETRIES {
+        match open(dir) {
+            Err(DiskError::InUse(_)) => std::thread::sleep(PAUSE),
+            other => return other,
+        }
+    }
+    open(dir)
+}
+
 /// redb trusts the pages of a file that was closed cleanly, and panics on some that are damaged.
 fn containing_panics<T>(dir: &Path, read: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
     let damaged =

@@ -16,7 +16,6 @@ use skein_model::rendered::{ApiRef, ProjectedChange};
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{INGRESS_KIND, Routing};
 use skein_netplan::plan::{Plan, Protocol};
-use skein_netplan::planner::KEPT;
 use skein_netplan::reference::Reference;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{interval, sleep, timeout};
@@ -74,7 +73,7 @@ impl Proxy {
             }
             let plan = network.borrow_and_update().plan();
             let (mut desired, leads) = self.handle.query(|node, _| (read(node), node.leadership().mine)).await.ok()?;
-            desired.taken_ports.extend(taken_ports(plan.as_deref(), &published));
+            desired.taken_ports = taken_ports(plan.as_deref(), &published);
             desired.homes = self.handle.api.homes.borrow().clone();
             let problems = controller.apply(&desired, now_s());
             // Every node finds the same problems, but for its ports.
@@ -82,7 +81,8 @@ impl Proxy {
             let before = std::mem::replace(&mut told, to_tell.cloned().collect());
             self.emit_events(told.difference(&before).cloned().collect()).await;
             let (ports, closed) = (controller.open_ports(), controller.closed_ports());
-            let report = Report { ports, closed, problems, visited: controller.visited_by_internet() };
+            let (taken_over, visited) = (controller.taken_over_ports(), controller.visited_by_internet());
+            let report = Report { ports, closed, taken_over, problems, visited };
             if report.ports != self.report.borrow().ports {
                 info!(ports = ?report.ports, "the ports that serve Ingresses have changed");
             }
@@ -207,14 +207,14 @@ fn read(node: &Node) -> Desired {
     let secrets = secrets.filter_map(|name| Some((name.clone(), value(&SECRETS, name)?))).collect();
     let acme = acme::Settings::of(&value(&CONFIG_MAPS, &account).unwrap_or_default());
     let kept = node.network_host().into_iter().flat_map(|host| &host.kept_ports);
-    let kept = kept.filter(|(protocol, _)| *protocol == Protocol::Tcp).map(|(_, port)| (*port, KEPT.to_owned()));
+    let kept = kept.filter(|(protocol, _)| *protocol == Protocol::Tcp).map(|(_, port)| *port);
     let is_guarded = node.offer().is_guarded();
     Desired {
         routing,
         secrets,
         acme,
         features: node.features(),
-        taken_ports: kept.collect(),
+        kept_ports: kept.collect(),
         is_guarded,
         ..Desired::default()
     }

@@ -119,6 +119,8 @@ pub(super) struct Network {
     /// The host state last sent to the core.
     machine: Machine,
     kept: KeptPorts,
+    /// The ports that the settings leave to the host for good.
+    reserved_ports: BTreeSet<(Protocol, u16)>,
     mark: ClusterMark,
     /// See [`Host::names_port`].
     names_port: u16,
@@ -185,6 +187,11 @@ impl Network {
             range: config.pod_range,
             machine,
             kept: KeptPorts::open(&config.data_dir, Instant::now()),
+            reserved_ports: config
+                .reserved_ports
+                .iter()
+                .flat_map(|port| [(Protocol::Tcp, *port), (Protocol::Udp, *port)])
+                .collect(),
             mark: std::array::from_fn(|at| cluster.0[at]),
             names_port,
             firewall,
@@ -210,7 +217,7 @@ impl Network {
             names_port: self.names_port,
             networks: self.machine.networks.clone(),
             ports_in_use: self.machine.ports_in_use.clone(),
-            kept_ports: self.kept.ports(),
+            kept_ports: &self.kept.ports() | &self.reserved_ports,
             inner_listeners: self.machine.inner_listeners.clone(),
             range: self.range.map(|range| range.whole()),
         }

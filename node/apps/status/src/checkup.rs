@@ -35,6 +35,8 @@ pub struct Checkup {
     pub found_no_engine: bool,
     /// Whether its engine drops memory limits.
     pub ignores_memory_limits: bool,
+    /// Why each of its pods needs a second container, if a trial of its engine has failed. It is part of a sentence.
+    pub gate_failure: Option<String>,
     /// Why `/var/log/pods` lacks its containers' logs, as part of a sentence.
     pub log_files_fault: Option<String>,
     /// The engine's folder, if the logs in `/var/log/pods` are only symbolic links into it.
@@ -53,6 +55,8 @@ pub struct Checkup {
     pub addresses: Vec<AddressState>,
     /// The ports on which it cannot serve Ingresses, each with the reason.
     pub proxy_ports: BTreeMap<u16, String>,
+    /// The ports that its Ingress proxy has lately taken from one of its own programs.
+    pub taken_over_ports: BTreeSet<u16>,
     /// The ports that LoadBalancers do not get on it.
     pub closed_ports: Vec<ClosedPort>,
     /// Its ready pods that visitors do not get through to.

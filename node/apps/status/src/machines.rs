@@ -62,6 +62,7 @@ pub(super) fn troubles(inputs: &StatusInputs, machines: &[Machine]) -> Vec<Troub
                 super::disk_users::full_disk(inputs, machine),
                 firewall(inputs, machine),
                 ignored_limits(inputs, machine),
+                slow_starts(inputs, machine),
                 super::log_files::trouble(inputs, machine),
                 no_engine(inputs, machine),
                 trash(inputs, machine),
@@ -205,6 +206,21 @@ fn ignored_limits(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
         detail: format!("Its kernel's memory controller is off, and {} has a limit.", pod.name),
         advice: "Add cgroup_enable=memory to the kernel's command line there, and reboot.".to_owned(),
         command: "sudo skein doctor".to_owned(),
+        ..Trouble::default()
+    })
+}
+
+/// A machine that is not ready has a trouble that says more.
+fn slow_starts(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
+    let name = &machine.name;
+    let why = inputs.checkups.get(name).filter(|_| machine.ready)?.gate_failure.as_deref()?;
+    Some(Trouble {
+        id: format!("gate {name}"),
+        level: Level::Warning,
+        about: Some(about(machine)),
+        title: format!("Pods start more slowly on {name}."),
+        detail: format!("Each needs a second container for its network, because {why}."),
+        advice: "skein tries the engine again every ten minutes, and when either restarts.".to_owned(),
         ..Trouble::default()
     })
 }

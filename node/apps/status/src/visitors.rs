@@ -52,6 +52,7 @@ pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {
     let labelled = if exposed.is_empty() { Labelled::new() } else { labelled(inputs) };
     let mut troubles = of_ingresses(inputs);
     troubles.extend(of_addresses(inputs));
+    troubles.extend(of_taken_over_ports(inputs));
     troubles.extend(super::exposed::troubles(inputs));
     for one in &exposed {
         let name = (one.about.namespace.as_str(), one.about.name.as_str());
@@ -253,6 +254,31 @@ fn of_ingresses(inputs: &StatusInputs) -> Vec<Trouble> {
         if !closed.is_empty() {
             troubles.push(for_reader(inputs, without_port(inputs, about, closed)));
         }
+    }
+    troubles
+}
+
+/// The ports that the proxy has taken from a machine's own programs. That is only the administrator's business.
+fn of_taken_over_ports(inputs: &StatusInputs) -> Vec<Trouble> {
+    let mut troubles = Vec::new();
+    for (machine, checkup) in inputs.checkups.iter().filter(|_| !inputs.is_confined) {
+        let ports = Vec::from_iter(checkup.taken_over_ports.iter().map(u16::to_string));
+        if ports.is_empty() {
+            continue;
+        }
+        troubles.push(Trouble {
+            id: format!("ports taken over {machine}"),
+            level: Level::Warning,
+            title: format!("The Ingress has taken port {} of {machine} from another program.", ports.join(" and ")),
+            detail: "That program did not listen for a minute, and cannot start again now. If you meant to replace it, \
+                     this warning ends after a day."
+                .to_owned(),
+            advice: format!(
+                "To give the port back for good, add reserved-ports = [{}] to skein.toml on {machine}, and restart skein there.",
+                ports.join(", ")
+            ),
+            ..Trouble::default()
+        });
     }
     troubles
 }

@@ -155,9 +155,11 @@ async fn watch_ports(
                 .map(|(namespace, name)| format!("{namespace}/{name}"))
                 .collect(),
             ignores_memory_limits,
+            gate_failure: inspector.handle.runtime.gate_failure(),
             log_files_fault: log_files.fault,
             log_files_target: log_files.target,
             proxy_ports,
+            taken_over_ports: inspector.machine.proxy.borrow().taken_over.clone(),
             closed_ports,
             dead_ends,
             addresses,

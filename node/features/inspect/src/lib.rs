@@ -6,6 +6,7 @@ mod capacity;
 pub mod checkup;
 mod disk_users;
 mod drill;
+mod failed_pods;
 mod held;
 pub mod inputs;
 mod notify;

@@ -24,6 +24,8 @@ pub(crate) fn of(node: &Node, id: &NodeId) -> PeerLocation {
             Route::Relay(relay) => through(relay),
         }),
         tunnel: far.and_then(|far| far.tunnel).map(|tunnel| match tunnel {
+            // The path's probes bypass the tunnel's session, so they are answered even if no packet gets through.
+            _ if node.reachability().reported(&node.me(), id).tunnel.is_silent => "down".to_owned(),
             TunnelPath::Direct => "direct".to_owned(),
             TunnelPath::Relay(relay) => through(relay),
             TunnelPath::Stream => "stream".to_owned(),

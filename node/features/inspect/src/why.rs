@@ -64,6 +64,11 @@ pub(crate) fn why(
         let view = node.view(now);
         sentences.extend(skein_control::controllers::explain_workload(&view, &key));
     }
+    if *resource == resource::JOBS {
+        let kind = PODS.kind();
+        let pods = node.projection().list(&kind, Some(&object.namespace)).map(|(_, pod)| &*pod.value);
+        sentences.extend(super::failed_pods::explain_last(&shown.value, pods));
+    }
     sentences.extend(node.explain_quorum(&key));
     sentences.extend(of_account);
     sentences.extend(of_images(node, &object));

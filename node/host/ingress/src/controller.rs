@@ -9,12 +9,14 @@ use serde_json::Value;
 use skein_model::release::Features;
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{self, Routing};
+use skein_netplan::planner::KEPT;
 use skein_netplan::public::{HomeNetworks, is_public_name};
 
 use crate::acme::{self, Challenges, Settings};
 use crate::certificate::{self, Certificate};
 use crate::config::{Config, Visits};
 use crate::home;
+use crate::host_ports::HostPorts;
 use crate::login::Logins;
 use crate::server::{Listener, Server};
 use crate::tls::Certificates;
@@ -25,6 +27,7 @@ const MAX_SELF_SIGNED_NAMES: usize = 100;
 const SELF_SIGNED: &str = "its certificate is self-signed";
 /// The same, once the cluster's authority has certified its hosts.
 const HOME_SIGNED: &str = "its certificate is only trusted where the authority that skein ca prints is installed";
+const IN_USE: &str = "a process of this machine listens there";
 
 /// The ports to listen on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,8 +54,10 @@ pub struct Desired {
     pub acme: Settings,
     /// The features that all nodes have.
     pub features: Features,
-    /// The ports that others have on this node, each with the reason.
+    /// The ports that containers and Services have on this node, each with the reason.
     pub taken_ports: BTreeMap<u16, String>,
+    /// The ports that are kept for programs of the host.
+    pub kept_ports: BTreeSet<u16>,
     /// Whether the internet gets only what is meant for it.
     pub is_guarded: bool,
     /// The networks with global addresses that are not the internet.
@@ -96,6 +101,7 @@ pub struct Controller {
     listeners: BTreeMap<u16, Listener>,
     /// Why it does not listen on the others.
     closed: BTreeMap<u16, String>,
+    host_ports: HostPorts,
     server: Option<Server>,
     /// Each Secret as it was last read, since parsing keys is slow.
     loaded: BTreeMap<NameIn, (Arc<Value>, Result<Certificate, String>)>,
@@ -117,6 +123,7 @@ impl Controller {
             max_connections,
             listeners,
             closed,
+            host_ports: HostPorts::default(),
             server: None,
             loaded,
             self_signed: None,
@@ -138,18 +145,27 @@ impl Controller {
         self.closed.clone()
     }
 
+    /// The ports that it has lately taken from a program of the host, which cannot start again therefore.
+    #[must_use]
+    pub fn taken_over_ports(&self) -> BTreeSet<u16> {
+        self.host_ports.taken_over()
+    }
+
     /// The Ingresses whose private names the internet has reached here lately, and still can.
     #[must_use]
     pub fn visited_by_internet(&self) -> Vec<NameIn> {
         self.visits.ingresses()
     }
 
-    /// Applies the cluster's state, and returns all problems. A port that is in use is tried again by each call. `now_s` counts
+    /// Applies the cluster's state, and returns all problems. A port that is in use is tried again after a minute. `now_s` counts
     /// from the Unix epoch.
     pub fn apply(&mut self, desired: &Desired, now_s: i64) -> BTreeSet<Problem> {
         let routing = &desired.routing;
         if routing.ingresses.is_empty() {
-            *self = Controller::new(std::mem::take(&mut self.node), self.ports, self.max_connections);
+            let mut idle = Controller::new(std::mem::take(&mut self.node), self.ports, self.max_connections);
+            self.listeners.keys().for_each(|port| self.host_ports.record_closed(*port, now_s));
+            idle.host_ports = self.host_ports.without_holders();
+            *self = idle;
             return BTreeSet::new();
         }
         let problem = |ingress: &NameIn, reason, message: &String| Problem {
@@ -197,7 +213,7 @@ impl Controller {
             visits: self.visits.clone(),
         };
         self.visits.retain(|ingress| !desired.is_guarded && routing.privately_named.contains(ingress));
-        self.closed = self.listen(&desired.taken_ports).into_iter().collect();
+        self.closed = self.listen(desired, now_s).into_iter().collect();
         for (&port, why) in &self.closed {
             let is_tls = |ingress: &&NameIn| routing.certificates.iter().any(|wanted| wanted.ingress == **ingress);
             let concerned = routing.ingresses.iter().filter(|ingress| port == self.ports.http || is_tls(ingress));
@@ -212,19 +228,32 @@ impl Controller {
     }
 
     /// Opens the free ports and closes the taken ones. Returns why each closed one is closed.
-    fn listen(&mut self, taken: &BTreeMap<u16, String>) -> Vec<(u16, String)> {
+    fn listen(&mut self, desired: &Desired, now_s: i64) -> Vec<(u16, String)> {
         let mut closed = Vec::new();
         for port in [self.ports.http, self.ports.https] {
-            if let Some(why) = taken.get(&port) {
-                self.listeners.remove(&port);
-                closed.push((port, why.clone()));
-            } else if let Err(error) = self.open(port) {
-                let is_used = error.kind() == io::ErrorKind::AddrInUse;
-                closed.push((
-                    port,
-                    if is_used { "a process of this machine listens there".to_owned() } else { error.to_string() },
-                ));
-            }
+            let why = if let Some(why) = desired.taken_ports.get(&port) {
+                self.host_ports.record_published(port);
+                why.clone()
+            } else if desired.kept_ports.contains(&port) {
+                self.host_ports.record_kept(port);
+                KEPT.to_owned()
+            } else if self.host_ports.must_wait(port, now_s) {
+                IN_USE.to_owned()
+            } else {
+                match self.open(port) {
+                    Ok(()) => {
+                        self.host_ports.record_open(port, now_s);
+                        continue;
+                    }
+                    Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                        self.host_ports.record_in_use(port, now_s);
+                        IN_USE.to_owned()
+                    }
+                    Err(error) => error.to_string(),
+                }
+            };
+            self.listeners.remove(&port);
+            closed.push((port, why));
         }
         closed
     }

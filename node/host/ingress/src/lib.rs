@@ -11,6 +11,7 @@ mod escape;
 mod forward;
 mod gate;
 pub mod home;
+mod host_ports;
 mod login;
 mod pool;
 mod reply;

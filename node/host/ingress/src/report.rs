@@ -13,6 +13,8 @@ pub struct Report {
     pub ports: BTreeSet<u16>,
     /// Why it does not listen on the others.
     pub closed: BTreeMap<u16, String>,
+    /// The ports that it has lately taken from a program of the host.
+    pub taken_over: BTreeSet<u16>,
     pub problems: BTreeSet<Problem>,
     /// The Ingresses whose private names the internet has reached.
     pub visited: Vec<NameIn>,

@@ -357,8 +357,18 @@ fn a_port_is_held_only_while_it_is_free_and_needed() {
     assert!(!proxy.closed_ports().is_empty());
     drop(other);
     desired.taken_ports.insert(ports.https, "a Service has it".into());
-    proxy.apply(&desired, 0);
-    assert_eq!(proxy.open_ports(), [ports.http].into());
-    proxy.apply(&Desired::default(), 0);
+    proxy.apply(&desired, 59);
+    assert!(proxy.open_ports().is_empty(), "the host's server may be restarting");
+    proxy.apply(&desired, 60);
+    assert_eq!((proxy.open_ports(), proxy.taken_over_ports()), ([ports.http].into(), [ports.http].into()));
+
+    // A Service's port goes to the proxy on purpose, and the report of a takeover ends after a day.
+    desired.taken_ports.clear();
+    proxy.apply(&desired, 60 + 24 * 3600);
+    assert_eq!((proxy.open_ports().len(), proxy.taken_over_ports().len()), (2, 0));
+    desired.kept_ports.insert(ports.http);
+    proxy.apply(&desired, 90_000);
+    assert_eq!(proxy.open_ports(), [ports.https].into());
+    proxy.apply(&Desired::default(), 90_000);
     assert!(proxy.open_ports().is_empty());
 }

@@ -314,6 +314,10 @@ impl DockerEngine {
         Ok(found)
     }
 
+    pub(crate) fn gate_failure(&self) -> Option<String> {
+        self.gate_support.failure()
+    }
+
     async fn keep_last_lines(&self, docker: &Api, found: &ContainerInspectResponse) {
         let info = container::info(&self.owner, found, None).filter(|info| !sandbox::is_sandbox(&info.id));
         let Some(info) = info else { return };

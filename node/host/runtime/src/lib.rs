@@ -310,6 +310,14 @@ impl RuntimeHandle {
         }
     }
 
+    /// Why every pod needs a sandbox container, if that is because a trial of the engine has failed.
+    pub fn gate_failure(&self) -> Option<String> {
+        match &self.backend {
+            Backend::Docker(engine) => engine.gate_failure(),
+            Backend::Process(_) => None,
+        }
+    }
+
     /// Whether the engine drops the memory limits of containers.
     pub fn ignores_memory_limits(&self) -> bool {
         matches!(&self.backend, Backend::Docker(engine) if engine.ignores_memory_limits.load(std::sync::atomic::Ordering::Relaxed))

@@ -34,7 +34,9 @@ pub struct LogOptions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     /// There is no such container on this node (any more).
-    #[error("container \"{container}\" of pod {uid} is not on this node (attempt {attempt})")]
+    #[error(
+        "container \"{container}\" of pod {uid} is not on this node (attempt {attempt}); docker container prune removes those that have ended, with their logs"
+    )]
     NotFound {
         /// The pod's uid.
         uid: String,

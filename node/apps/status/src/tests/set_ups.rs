@@ -175,6 +175,10 @@ const BROKEN: &[SetUp] = &[
     ("A certificate has expired", |inputs| {
         problem(inputs, "CertificateProblem", "the certificate in Secret site-tls has expired");
     }),
+    ("A machine's web server was down for a minute", |inputs| checkup(inputs, "h1").taken_over_ports = [80].into()),
+    ("A trial of the engine fails", |inputs| {
+        checkup(inputs, "h1").gate_failure = Some("the engine cannot be tried: no space left on device".into());
+    }),
     ("A LoadBalancer had port 80 first", |inputs| {
         for checkup in inputs.checkups.values_mut() {
             checkup.proxy_ports.insert(80, "Service default/chart has it".into());

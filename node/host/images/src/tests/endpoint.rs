@@ -70,6 +70,16 @@ async fn a_broken_upload_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn an_archive_that_lacks_a_layer_is_refused_with_the_cause() {
+    let (_world, nodes) = cluster(1).await;
+    let mut files = super::files_of(&Sample::new(1, "amd64").saved());
+    files.remove("1/layer.tar");
+    let incomplete = super::archive(files.into_iter().collect());
+    let (status, _, response) = call(&nodes[0], "PUT", &format!("{VERBS_PATH}/web:1"), &incomplete).await;
+    assert!(status == 400 && String::from_utf8_lossy(&response).contains("containerd store cannot save a layer"));
+}
+
+#[tokio::test]
 async fn a_push_that_reaches_one_disk_warns() {
     let (world, nodes) = cluster(2).await;
     lock(&world.down).insert(nodes[1].id);

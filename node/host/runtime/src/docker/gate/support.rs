@@ -60,21 +60,30 @@ struct State {
 
 /// What is known of the engine.
 #[derive(Debug, Default)]
-pub(in super::super) struct Support(watch::Sender<State>);
+pub(in super::super) struct Support {
+    state: watch::Sender<State>,
+    /// See [`Support::failure`].
+    failure: watch::Sender<Option<String>>,
+}
 
 impl Support {
     pub(in super::super) fn want(&self) {
-        self.0.send_if_modified(|state| !std::mem::replace(&mut state.is_wanted, true));
+        self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_wanted, true));
     }
 
     /// The engine answers, for the first time or again.
     pub(in super::super) fn connected(&self) {
-        self.0.send_modify(|state| (state.connection, state.works) = (state.connection + 1, None));
+        self.state.send_modify(|state| (state.connection, state.works) = (state.connection + 1, None));
+    }
+
+    /// Why the last trial has failed. An engine that is known to start no gates is no failure.
+    pub(in super::super) fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone()
     }
 
     /// Waits for a trial that is due.
     pub(in super::super) async fn works(&self) -> bool {
-        let mut states = self.0.subscribe();
+        let mut states = self.state.subscribe();
         let known = timeout(WAIT_TIMEOUT, states.wait_for(|state| !state.is_wanted || state.works.is_some())).await;
         matches!(known, Ok(Ok(state)) if state.works == Some(true))
     }
@@ -82,7 +91,7 @@ impl Support {
 
 /// Tries each run of the engine, for ever.
 pub(in super::super) async fn keep_trying(engine: &DockerEngine) {
-    let known = &engine.gate_support.0;
+    let known = &engine.gate_support.state;
     let mut states = known.subscribe();
     // The engine has the sender, so no wait fails.
     while let Ok(State { connection, .. }) =
@@ -99,6 +108,7 @@ pub(in super::super) async fn keep_trying(engine: &DockerEngine) {
             tracing::info!("every pod here gets a sandbox, which takes as long to start as a container: {why}");
         }
         let may_pass = matches!(verdict, Err(Unsupported::Engine(_) | Unsupported::Gate(_)));
+        engine.gate_support.failure.send_replace(verdict.err().filter(|_| may_pass).map(|why| why.to_string()));
         tokio::select! {
             () = async { drop(states.wait_for(|state| state.connection != connection).await) } => {}
             () = sleep(RETRY_AFTER), if may_pass => {}
