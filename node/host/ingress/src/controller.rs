@@ -252,7 +252,9 @@ impl Controller {
                     Err(error) => error.to_string(),
                 }
             };
-            self.listeners.remove(&port);
+            if self.listeners.remove(&port).is_some() {
+                self.host_ports.record_closed(port, now_s);
+            }
             closed.push((port, why));
         }
         closed

@@ -12,8 +12,6 @@ const REPORT_S: i64 = 24 * 3600;
 /// What the proxy has last seen of a port. Times count seconds from the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PortState {
-    /// The proxy closed it then.
-    Closed(i64),
     /// The proxy failed to bind it then.
     InUse(i64),
     /// The daemon keeps it for a program of the host.
@@ -25,54 +23,61 @@ enum PortState {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct HostPorts(BTreeMap<u16, PortState>);
+pub(crate) struct HostPorts {
+    states: BTreeMap<u16, PortState>,
+    /// When the proxy last closed each port.
+    closed_s: BTreeMap<u16, i64>,
+}
 
 impl HostPorts {
     /// Whether the port was in use so lately that its program may only be restarting.
     pub(crate) fn must_wait(&self, port: u16, now_s: i64) -> bool {
-        matches!(self.0.get(&port), Some(PortState::InUse(since)) if is_within(*since, WAIT_S, now_s))
+        matches!(self.states.get(&port), Some(PortState::InUse(since)) if is_within(*since, WAIT_S, now_s))
     }
 
     pub(crate) fn record_in_use(&mut self, port: u16, now_s: i64) {
-        let is_own = matches!(self.0.get(&port), Some(PortState::Closed(since)) if is_within(*since, CLOSING_S, now_s));
+        let is_own = self.closed_s.get(&port).is_some_and(|since| is_within(*since, CLOSING_S, now_s));
         if !is_own {
-            self.0.insert(port, PortState::InUse(now_s));
+            self.states.insert(port, PortState::InUse(now_s));
         }
     }
 
     pub(crate) fn record_kept(&mut self, port: u16) {
-        if self.0.get(&port) != Some(&PortState::Published) {
-            self.0.insert(port, PortState::Kept);
+        if self.states.get(&port) != Some(&PortState::Published) {
+            self.states.insert(port, PortState::Kept);
         }
     }
 
     pub(crate) fn record_published(&mut self, port: u16) {
-        self.0.insert(port, PortState::Published);
+        self.states.insert(port, PortState::Published);
     }
 
     pub(crate) fn record_closed(&mut self, port: u16, now_s: i64) {
-        self.0.insert(port, PortState::Closed(now_s));
+        self.closed_s.insert(port, now_s);
     }
 
     pub(crate) fn record_open(&mut self, port: u16, now_s: i64) {
-        match self.0.get(&port) {
+        match self.states.get(&port) {
             Some(PortState::InUse(_) | PortState::Kept) => {
                 tracing::warn!(port, "the Ingress proxy has taken a port that a program of this machine had");
-                self.0.insert(port, PortState::TakenOver(now_s));
+                self.states.insert(port, PortState::TakenOver(now_s));
             }
             Some(PortState::TakenOver(since)) if is_within(*since, REPORT_S, now_s) => {}
-            _ => drop(self.0.remove(&port)),
+            _ => drop(self.states.remove(&port)),
         }
     }
 
     /// Forgets the other holders, so that a port which is freed while no Ingress waits for it is available at once.
     pub(crate) fn without_holders(&self) -> Self {
-        let closed = self.0.iter().filter(|(_, state)| matches!(state, PortState::Closed(_)));
-        HostPorts(closed.map(|(port, state)| (*port, *state)).collect())
+        HostPorts { states: BTreeMap::new(), closed_s: self.closed_s.clone() }
     }
 
     pub(crate) fn taken_over(&self) -> BTreeSet<u16> {
-        self.0.iter().filter(|(_, state)| matches!(state, PortState::TakenOver(_))).map(|(port, _)| *port).collect()
+        self.states
+            .iter()
+            .filter(|(_, state)| matches!(state, PortState::TakenOver(_)))
+            .map(|(port, _)| *port)
+            .collect()
     }
 }
 

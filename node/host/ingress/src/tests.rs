@@ -352,11 +352,11 @@ fn a_port_is_held_only_while_it_is_free_and_needed() {
     let ports = Ports { http: free_port(), https: free_port() };
     let (mut proxy, mut desired) = (Controller::new("n1".into(), ports, 100), desired(&[]));
     let other = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, ports.http)).unwrap();
+    desired.taken_ports.insert(ports.https, "a Service has it".into());
     let problems = proxy.apply(&desired, 0);
     assert!(problems.iter().any(|problem| problem.message.ends_with("a process of this machine listens there")));
     assert!(!proxy.closed_ports().is_empty());
     drop(other);
-    desired.taken_ports.insert(ports.https, "a Service has it".into());
     proxy.apply(&desired, 59);
     assert!(proxy.open_ports().is_empty(), "the host's server may be restarting");
     proxy.apply(&desired, 60);
