@@ -123,6 +123,10 @@ fn kills_a_daemon(tool: &Tool) -> Outcome<String> {
 }
 
 fn switches_a_host(tool: &Tool) -> Outcome<String> {
+    tool.output_of(&["kill", "2", "--engine"])?;
+    tool.refuses(&["kill", "2", "--engine"], "has no engine")?;
+    tool.output_of(&["start", "2"])?;
+    tool.output_of(&["exec", "2", "--", "docker", "ps"])?;
     tool.output_of(&["kill", "2", "--host"])?;
     let status = tool.output_of(&["status"])?;
     ensure(pods(&status)[1] == 0 && status.contains("switched off"), || status.clone())?;

@@ -59,18 +59,21 @@ enum Verb {
         #[arg(value_delimiter = ',')]
         hosts: Vec<usize>,
     },
-    /// Kill a host's daemon as a crash would, or switch the whole host off
+    /// Kill a host's daemon as a crash would, stop its engine, or switch the whole host off
     Kill {
         /// Which host
         host: usize,
         /// The daemon alone, which is the default; its containers go on
         #[arg(long, conflicts_with = "host_off")]
         daemon: bool,
+        /// The engine alone, with its containers
+        #[arg(long, conflicts_with_all = ["daemon", "host_off"])]
+        engine: bool,
         /// The whole host: cable, daemon, engine, containers
         #[arg(long = "host")]
         host_off: bool,
     },
-    /// Start a host's daemon again, or switch the host on
+    /// Start a host's daemon or engine again, or switch the host on
     Start {
         /// Which host
         host: usize,
@@ -161,6 +164,7 @@ fn run(args: Args) -> Outcome<String> {
         }
         Verb::Heal { hosts } => line(open()?.heal(&hosts)),
         Verb::Kill { host, host_off: true, .. } => line(open()?.kill_host(host)),
+        Verb::Kill { host, engine: true, .. } => line(open()?.stop_engine(host)),
         Verb::Kill { host, .. } => line(open()?.kill_daemon(host)),
         Verb::Start { host } => line(open()?.start(host)),
         Verb::Exec { host, command } => nothing(open()?.exec(host, &command)),

@@ -138,6 +138,16 @@ impl Standing {
         self.tell(format!("the daemon of h{number} killed; its containers go on"))
     }
 
+    /// Stops a host's engine as its service manager would, which stops its containers. The daemon goes on.
+    ///
+    /// # Errors
+    /// When there is no such host, or no engine runs there.
+    pub fn stop_engine(&mut self, number: usize) -> Outcome<String> {
+        self.must_be_on(number)?;
+        self.cluster.stop_engine(number)?;
+        self.tell(format!("the engine of h{number} stopped; its daemon goes on"))
+    }
+
     /// Switches a host off as a power cut would.
     ///
     /// # Errors
@@ -151,7 +161,7 @@ impl Standing {
         self.tell(format!("h{number} switched off, with all that ran on it"))
     }
 
-    /// Starts what does not run of a host: all of it when it was switched off, else its daemon.
+    /// Starts what does not run of a host: all of it when it was switched off, else its engine and its daemon.
     ///
     /// # Errors
     /// When there is no such host, or something does not start: the end of its log.
@@ -163,11 +173,13 @@ impl Standing {
             self.write_record()?;
             return self.tell(format!("h{number} switched on; its daemon was ready after {:.1} s", took.as_secs_f64()));
         }
-        let has_engine = self.host(number)?.engine().is_ok();
-        ensure(self.record.runtime == Runtime::Process || has_engine, || {
-            let (kill, start) = (self.command("kill --host"), self.command("start"));
-            format!("the engine of h{number} has ended; switch the host off and on: {kill} {number}; {start} {number}")
-        })?;
+        if self.record.runtime != Runtime::Process && self.host(number)?.engine().is_err() {
+            self.cluster.start_engine(number)?;
+            let started = self.tell(format!("the engine of h{number} started"))?;
+            if self.cluster.daemon(number).is_running() {
+                return Ok(started);
+            }
+        }
         if self.cluster.daemon(number).is_running() {
             return Ok(format!("h{number} runs already"));
         }
