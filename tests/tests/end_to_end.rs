@@ -28,6 +28,7 @@ mod five_hosts;
 mod hybrid;
 mod idle_disk;
 mod images;
+mod in_use;
 mod ingress;
 mod install;
 mod introduction;

@@ -289,3 +289,39 @@ fn a_tag_that_has_moved_is_named_with_a_command_that_updates_it() -> Outcome<()>
     drop(serving);
     prints(&cluster, 1, row, "unknown")
 }
+
+/// Docker's containerd store lists only the registry digests of an image's last name.
+#[test]
+#[ignore = "needs the containerd store to fail; tests/long runs it"]
+fn an_image_with_a_second_tag_is_still_updated() -> Outcome<()> {
+    let cluster = form(2, 1)?;
+    let (host, far) = (cluster.lab().host(1), cluster.lab().host(2));
+    let name = format!("localhost:{}/shop/app:1", registry::PORT);
+    let _serving = Registry::start(host)?;
+    // Built elsewhere, so that the first host knows it only from the registry.
+    let publish = |version: &str| {
+        build(far, "app:1", version, 1, 1 << 10)?;
+        shell(far, "docker save --output app.tar app:1")?;
+        let archive = far.directory.join("app.tar");
+        shell(
+            host,
+            &format!(
+                "skopeo --insecure-policy copy --dest-tls-verify=false docker-archive:{} docker://{name}",
+                archive.display()
+            ),
+        )
+    };
+    let compose = "skein compose --project-name shop --progress quiet";
+    publish("1")?;
+    shell(
+        host,
+        &format!("echo 'services: {{app: {{image: \"{name}\"}}}}' >compose.yaml; docker pull {name}; {compose} up -d"),
+    )?;
+    shell(host, &format!("docker tag {name} before-update:1"))?;
+    publish("2")?;
+    // The daemon lists the engine's images every few seconds.
+    eventually("the second tag", TIMEOUT, || prints(&cluster, 1, "skein image ls", "before-update"))?;
+    shell(host, &format!("{compose} pull; {compose} up -d"))?;
+    let running = "docker ps --quiet --filter label=io.kubernetes.container.name=app --filter label=version=2";
+    shell(host, &format!("{running} | grep .")).map(drop)
+}

@@ -65,6 +65,7 @@ class Machine:
     def __init__(self, number: int, image: Path, folder: Path) -> None:
         self.number, self.image, self.folder = number, image, folder
         self.name, self.address = f"vm{number}", f"10.98.0.{number}"
+        self.processors = 1
         self.console = folder / f"{self.name}.console"
         self.process: subprocess.Popen[bytes] | None = None
         run("cp", "--sparse=always", image / "base.img", self.file("img"))
@@ -79,6 +80,7 @@ class Machine:
         words = ["root=/dev/vda rw mitigations=off systemd.show_status=1", f"console={self.SERIAL_PORT}", f"systemd.hostname={self.name}"]
         options = {
             "-accel": self.accelerator(),
+            "-smp": str(self.processors),
             "-display": "none",
             "-serial": f"file:{self.console}",
             "-monitor": f"unix:{self.file('monitor')},server,nowait",

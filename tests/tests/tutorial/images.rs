@@ -6,24 +6,7 @@ use skein_tests::engine::Engine;
 use skein_tests::failure::Outcome;
 use skein_tests::image::{self, services};
 
-/// Keeps to what the official image documents, so that a manifest that works here works there: the password is required, and
-/// checked for all but local clients; the data is in `PGDATA`; the server runs as the user `postgres`. Like the original, it
-/// does not flush the line that it adds to `pg_hba.conf`.
-const ENTRYPOINT: &str = r#"#!/bin/sh
-set -e
-if [ "$(id -u)" = 0 ]; then
-  mkdir -p "$PGDATA" /var/run/postgresql
-  chown -R postgres "$PGDATA" /var/run/postgresql
-  chmod 700 "$PGDATA"
-  exec su postgres -c "exec $0 $*"
-fi
-if ! [ -s "$PGDATA/PG_VERSION" ]; then
-  echo "${POSTGRES_PASSWORD:?is not set}" >/tmp/password
-  /usr/bin/initdb --username postgres --pwfile /tmp/password --auth trust --locale C --encoding UTF8
-  echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
-fi
-exec "/usr/bin/$@" -c 'listen_addresses=*'
-"#;
+const ENTRYPOINT: &str = include_str!("../../support/postgres-entrypoint");
 
 const PG_ISREADY: &str = "#!/bin/sh\nexec /usr/lib/postgresql/*/bin/pg_isready \"$@\"\n";
 
