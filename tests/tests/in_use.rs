@@ -1,5 +1,5 @@
 //! Hosts that do more than run skein: they have a firewall, udev manages their links, or a web server of their own has port 80.
-//! And a download that lasts longer than a rolling update.
+//! And terminating pods, which keep their connections and their policies.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -206,4 +206,44 @@ fn a_connection_outlasts_the_move_of_a_local_address_to_the_new_pod() -> Outcome
         ensure(line.as_deref() == Some("h1"), || format!("line {number} is {line:?}"))?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "takes half a minute; tests/long runs it"]
+fn a_terminating_pod_keeps_a_deleted_policy_over_a_restart_of_its_daemon() -> Outcome<()> {
+    const PODS: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: closed, labels: {app: closed}}
+spec:
+  terminationGracePeriodSeconds: 300
+  containers: [{name: main, image: 'bb:1', lifecycle: {preStop: {sleep: {seconds: 300}}}}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: client}
+spec: {containers: [{name: main, image: 'bb:1'}]}
+";
+    const POLICY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {matchLabels: {app: closed}}}}";
+    let mut cluster = Cluster::form(Lab::with_engines(1)?, 1)?;
+    apply(&cluster, PODS)?;
+    cluster.kubectl_output(1, &["wait", "--for=condition=Ready", "pods", "--all", "--timeout=120s"], "")?;
+    let address = cluster.kubectl_output(1, &["get", "pod", "closed", "-o", "jsonpath={.status.podIP}"], "")?;
+    let fetch = format!("timeout 2 wget -qO /dev/null {}:8080 && echo open || echo closed", address.trim());
+    let is = |cluster: &Cluster, expected: &str| {
+        let found = cluster.kubectl_output(1, &["exec", "client", "--", "sh", "-c", &fetch], "")?;
+        ensure(found.trim() == expected, || format!("the pod is {found}"))
+    };
+    eventually("the pod", TIMEOUT, || is(&cluster, "open"))?;
+    apply(&cluster, &format!("---\n{POLICY}"))?;
+    eventually("the policy", TIMEOUT, || is(&cluster, "closed"))?;
+
+    cluster.kubectl_output(1, &["delete", "pod/closed", "networkpolicy/closed", "--wait=false"], "")?;
+    cluster.daemon(1).kill9();
+    cluster.start_again(1)?;
+    // Long enough for the new daemon to have written its rules.
+    std::thread::sleep(Duration::from_secs(8));
+    is(&cluster, "closed")?;
+    // The node itself is never kept out, so this shows that the pod still serves.
+    shell(cluster.lab().host(1), &format!("{CURL} {}:8080", address.trim())).map(drop)
 }

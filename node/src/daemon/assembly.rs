@@ -156,7 +156,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     };
     let (network, found) = Box::pin(Network::begin(config, &keys, &entry.cluster, parts)).await;
     node.handle(clock.now(), found);
-    network.iter().for_each(|network| node.handle(clock.now(), network.earlier_peers()));
+    network.iter().flat_map(Network::earlier_state).for_each(|input| node.handle(clock.now(), input));
     let network_task = network.map(|network| tokio::spawn(network.run()));
     let volumes = volume_replicas::open(config, &keys, &entry.cluster);
     volumes.iter().for_each(|host| node.handle(clock.now(), volume_replicas::first_input(host, &entry.cluster)));

@@ -9,6 +9,7 @@ mod kept;
 mod link_requests;
 mod machine;
 mod outside;
+mod policies;
 mod ports;
 mod process_config;
 mod reach;
@@ -53,6 +54,7 @@ use zeroize::Zeroizing;
 use self::kept::KeptPorts;
 use self::link_requests::Applied;
 use self::machine::Machine;
+use self::policies::PolicyRecord;
 use self::process_config::ProcessConfig;
 use self::runtime_dir::NetworkDirectory;
 use super::stopping::Stop;
@@ -125,6 +127,7 @@ pub(super) struct Network {
     /// See [`Host::names_port`].
     names_port: u16,
     firewall: Firewall,
+    policies: PolicyRecord,
     /// The configuration last sent to the network process.
     process_config: ProcessConfig,
     /// Pods whose links are to be made; no more than the runtime starts at once.
@@ -179,6 +182,7 @@ impl Network {
         parts.runtime.expect_pod_network();
         Ok(Network {
             parts,
+            policies: PolicyRecord::open(&runtime_dir.directory),
             runtime_dir,
             secret: secret(keys, cluster),
             listen: config.listen,
@@ -201,12 +205,13 @@ impl Network {
         })
     }
 
-    /// The peers that the tunnel has from the daemon's last run. The core must receive this before it runs.
-    pub(super) fn earlier_peers(&self) -> Input {
-        Input::TunnelPeers(process::peers(&self.runtime_dir.directory).unwrap_or_else(|error| {
+    /// The tunnel's peers and the policies from the daemon's last run. The core must receive these before it runs.
+    pub(super) fn earlier_state(&self) -> [Input; 2] {
+        let peers = process::peers(&self.runtime_dir.directory).unwrap_or_else(|error| {
             warn!("far nodes are not reached until they have reported again: {error}");
             Vec::new()
-        }))
+        });
+        [Input::TunnelPeers(peers), Input::EarlierPolicies(self.policies.policies().to_vec())]
     }
 
     fn host(&self) -> Host {
@@ -379,6 +384,7 @@ impl Network {
         // The filter knows pods before they have a sandbox, so that a link need not wait for `nft`.
         let mut filtered = Plan { pods: asked.pods.clone(), ..plan.clone() };
         filtered.host_ports.extend(super::volume_replicas::port_in_tunnel(self.listen, plan.node.address));
+        self.policies.update(&filtered.policies);
         self.firewall.apply(&filtered).await.map_err(|error| error.to_string())
     }
 
@@ -448,11 +454,12 @@ pub(super) async fn remove(data_dir: &Path) {
 
 /// Removes the pod network, best effort.
 async fn tear_down(directory: &Path, firewall: &mut Firewall) {
+    let forgotten = PolicyRecord::remove(directory);
     let directory = directory.to_owned();
     let ended =
         spawn_blocking(move || process::stop(&directory)).await.map_err(io::Error::other).and_then(|ended| ended);
     let failures = [
-        ended.err().map(|error| error.to_string()),
+        ended.and(forgotten).err().map(|error| error.to_string()),
         links::remove().await.err().map(|error| error.to_string()),
         firewall.remove().await.err().map(|error| error.to_string()),
         drill::links::remove().await.err().map(|error| error.to_string()),

@@ -233,7 +233,11 @@ impl NetworkPlanner {
         let peers = from.members.iter().filter_map(|(id, status)| peer(from, id, status));
         let peers: Vec<Peer> = peers.take(PEERS_LIMIT).collect();
         let mut policies = from.policies.of_node(from.node_name, from.endpoints, &visitors(from, &peers));
-        let terminating = from.pods.iter().filter(|pod| pod.is_terminating).map(|pod| pod.address).collect();
+        // The agent of a daemon that has just started may not know yet.
+        let is_deleted =
+            |pod: &Attached| from.endpoints.get(&pod.name).is_some_and(|seen| seen.terminating && *seen.uid == pod.uid);
+        let terminating =
+            from.pods.iter().filter(|pod| pod.is_terminating || is_deleted(pod)).map(|pod| pod.address).collect();
         policies.extend(terminating::kept_policies(from.last_policies, &policies, &terminating));
         let plan = Plan {
             node: plan::Node {

@@ -117,6 +117,8 @@ pub enum Input {
     PortsClosed(Option<skein_model::reachability::ClosedPorts>),
     /// The tunnel's peers as the daemon's last run left them. It comes before the first plan, if at all.
     TunnelPeers(Vec<skein_netplan::plan::Peer>),
+    /// The NetworkPolicies that were in force at the end of the daemon's last run. It comes before the first plan, if at all.
+    EarlierPolicies(Vec<skein_netplan::plan::Policy>),
     /// The path of each far peer that has one, by its address in the pod network; on every change.
     TunnelPaths(std::collections::BTreeMap<Ipv4Addr, skein_netplan::chooser::Way>),
     /// What came of the pod network's plan; on every change.

@@ -33,7 +33,7 @@ use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND};
 use skein_netplan::lan;
 use skein_netplan::names::Zone;
 use skein_netplan::objects::{RANGE_KIND, range_edit, range_name, range_of, subnet_edits, subnet_of_node, subnets};
-use skein_netplan::plan::Plan;
+use skein_netplan::plan::{Plan, Policy};
 use skein_netplan::planner::{Host, NetworkPlanner, Observed, PortRejection, Sources};
 use skein_netplan::policy::Policies;
 use skein_netplan::reference::without_foreign_names;
@@ -72,6 +72,8 @@ pub(crate) struct Network {
     members: BTreeMap<NodeId, NodeStatus>,
     mode: NetworkMode,
     plan: Option<Arc<Plan>>,
+    /// The policies of the daemon's last run, which terminating pods keep.
+    pub(super) earlier_policies: Vec<Policy>,
     /// Until when the first plan waits for others.
     wait_until: Option<Instant>,
     names: Option<Arc<Zone>>,
@@ -445,7 +447,7 @@ impl Node {
             pods: self.agent.attached().collect(),
             endpoints,
             policies,
-            last_policies: self.network.plan.as_ref().map_or(&[], |plan| &plan.policies),
+            last_policies: self.network.plan.as_ref().map_or(&self.network.earlier_policies, |plan| &plan.policies),
             exposure: &self.network.exposure,
             observed: &self.network.observed,
             linked_at: &self.network.linked_at,

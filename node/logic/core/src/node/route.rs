@@ -89,6 +89,7 @@ impl Node {
             Input::PortsClosed(closed) => self.ports_closed(now, closed),
             Input::Duplicate(duplicate) => self.address_duplicated(now, duplicate),
             Input::TunnelPeers(peers) => self.restore_far_peers(peers),
+            Input::EarlierPolicies(policies) => self.network.earlier_policies = policies,
             Input::TunnelPaths(ways) => self.tunnel_paths(now, &ways),
             Input::NetworkObserved(observed) => self.network_observed(now, observed),
             Input::LinkedAt(peer, address) => self.linked_at(now, peer, address),
