@@ -41,6 +41,17 @@ fn a_lab_is_used_from_up_to_down() -> Outcome<()> {
 }
 
 #[test]
+fn an_engine_is_stopped_and_started_alone() -> Outcome<()> {
+    let tool = Tool::on("engine");
+    tool.output_of(&["up", "1", "--skein", &binary()?.to_string_lossy()])?;
+    tool.output_of(&["kill", "1", "--engine"])?;
+    tool.refuses(&["kill", "1", "--engine"], "has no engine")?;
+    tool.output_of(&["exec", "1", "--", "kubectl", "get", "nodes"])?;
+    tool.output_of(&["start", "1"])?;
+    tool.output_of(&["exec", "1", "--", "docker", "ps"]).map(drop)
+}
+
+#[test]
 fn a_lab_that_is_interrupted_or_killed_on_its_way_up_leaves_nothing() -> Outcome<()> {
     let tool = Tool::on("interrupted");
     tool.up_and_send(Signal::SIGINT)?;
@@ -123,10 +134,6 @@ fn kills_a_daemon(tool: &Tool) -> Outcome<String> {
 }
 
 fn switches_a_host(tool: &Tool) -> Outcome<String> {
-    tool.output_of(&["kill", "2", "--engine"])?;
-    tool.refuses(&["kill", "2", "--engine"], "has no engine")?;
-    tool.output_of(&["start", "2"])?;
-    tool.output_of(&["exec", "2", "--", "docker", "ps"])?;
     tool.output_of(&["kill", "2", "--host"])?;
     let status = tool.output_of(&["status"])?;
     ensure(pods(&status)[1] == 0 && status.contains("switched off"), || status.clone())?;
