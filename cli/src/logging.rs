@@ -89,13 +89,19 @@ fn filter(level: &str) -> Result<EnvFilter, Failure> {
     if let Some(word) = level.split(',').find(|word| !word.contains('=') && !is_level(word)) {
         return Err(wrong(format!("\"{word}\" is not a log level")));
     }
-    let directives = match LevelFilter::from_str(level) {
-        // The debug logs of libraries are noisy, and may contain URLs and headers.
-        Ok(verbosity) if verbosity > LevelFilter::INFO => format!("info,skein={level},{QUIET}"),
-        Ok(_) => format!("{level},{QUIET}"),
-        Err(_) => with_parts(level),
-    };
+    let spelled_out = level.split(',').map(spell_out).collect::<Vec<_>>().join(",");
+    let directives = if is_level(level) { format!("{spelled_out},{QUIET}") } else { with_parts(&spelled_out) };
     EnvFilter::builder().parse(&directives).map_err(|error| wrong(format!("\"{level}\": {error}")))
+}
+
+/// Confines a verbose level to skein, and takes a crate's name also as Cargo spells it.
+fn spell_out(directive: &str) -> String {
+    match LevelFilter::from_str(directive) {
+        // The debug logs of libraries are noisy, and may contain URLs and headers.
+        Ok(verbosity) if verbosity > LevelFilter::INFO => format!("info,skein={directive}"),
+        _ if directive.contains('[') => directive.to_owned(),
+        _ => directive.replace('-', "_"),
+    }
 }
 
 /// Repeats each directive for the [`PARTS`] that it covers. A directive of the user's own for such a part comes later, and wins.
@@ -158,11 +164,13 @@ mod tests {
 
     #[test]
     fn debug_level_excludes_libraries() -> Result<(), Failure> {
-        let subscriber = tracing_subscriber::fmt().with_env_filter(filter("debug")?).finish();
-        tracing::subscriber::with_default(subscriber, || {
-            assert!(tracing::enabled!(target: "skein_election::leader", tracing::Level::DEBUG));
-            assert!(!tracing::enabled!(target: "object_store::client", tracing::Level::DEBUG));
-        });
+        for directives in ["debug", "debug,skein_api=trace", "info,skein-election=debug"] {
+            let subscriber = tracing_subscriber::fmt().with_env_filter(filter(directives)?).finish();
+            tracing::subscriber::with_default(subscriber, || {
+                assert!(tracing::enabled!(target: "skein_election::leader", tracing::Level::DEBUG), "{directives}");
+                assert!(!tracing::enabled!(target: "object_store::client", tracing::Level::DEBUG), "{directives}");
+            });
+        }
         Ok(())
     }
 
