@@ -60,6 +60,10 @@ pub(super) fn status(pod: &Value) -> String {
     if let Some(reason) = text_of(&status["reason"]) {
         reason.clone_into(&mut word);
     }
+    let is_deleted = pod["metadata"]["deletionTimestamp"].is_string();
+    if is_rejected(status) && !is_deleted {
+        return word;
+    }
     let mut waiting = sidecar::statuses(pod).filter_map(|one| text_of(&one["state"]["waiting"]["reason"]));
     if let Some(reason) = waiting.find(|reason| *reason != "PodInitializing") {
         word = format!("Init:{reason}");
@@ -86,10 +90,16 @@ pub(super) fn status(pod: &Value) -> String {
     if word == "Completed" && running {
         word = if is_ready(status) { "Running".into() } else { "NotReady".into() };
     }
-    if pod["metadata"]["deletionTimestamp"].is_string() {
+    if is_deleted {
         word = if text_of(&status["reason"]) == Some("NodeLost") { "Unknown".into() } else { "Terminating".into() };
     }
     word
+}
+
+/// Whether a pod has failed before any container ran. A kubelet reports no containers for such a pod.
+fn is_rejected(status: &Value) -> bool {
+    let mut containers = elements(&status["initContainerStatuses"]).chain(elements(&status["containerStatuses"]));
+    status["phase"] == "Failed" && containers.all(|container| container["state"]["waiting"].is_object())
 }
 
 /// Whether a container has ended and nothing keeps it from starting again. A kubelet reports it as terminated until then.

@@ -26,6 +26,13 @@ fn pod(status: &Value) -> Value {
 }
 
 #[test]
+fn a_pod_that_its_node_has_rejected_shows_the_reason() {
+    let waiting = json!({"state": {"waiting": {"reason": "ContainerCreating"}}});
+    let rejected = pod(&json!({"phase": "Failed", "reason": "OutOfcpu", "containerStatuses": [waiting]}));
+    assert_eq!(cells("pods", "", &rejected)[2], "OutOfcpu");
+}
+
+#[test]
 fn a_pod_that_runs_shows_its_containers_and_restarts() {
     let status = json!({"phase": "Running", "podIP": "10.0.0.7", "containerStatuses": [
         {"ready": true, "restartCount": 2, "state": {"running": {}},
