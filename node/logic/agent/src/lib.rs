@@ -280,6 +280,8 @@ pub struct Agent {
     timers: Timers<Deadline>,
     decide_next: BTreeSet<ObjectKey>,
     step_next: BTreeSet<Arc<str>>,
+    /// New pods without an owner. They are admitted before other new pods, but only once all slots are decided.
+    admit_next: VecDeque<Arc<str>>,
     outputs: VecDeque<Output>,
 }
 
@@ -318,6 +320,7 @@ impl Agent {
             timers: Timers::default(),
             decide_next: BTreeSet::new(),
             step_next: BTreeSet::new(),
+            admit_next: VecDeque::new(),
             outputs: VecDeque::new(),
         }
     }

@@ -28,6 +28,9 @@ impl Agent {
         loop {
             if let Some(slot) = self.decide_next.pop_first() {
                 self.decide_slot(now, &slot);
+            } else if let Some(uid) = self.admit_next.pop_front() {
+                self.admit(now, &uid);
+                self.step_next.insert(uid);
             } else if let Some(uid) = self.step_next.pop_first() {
                 self.step_pod(now, &uid);
             } else if !self.restart_with_new_address(now) {
@@ -170,10 +173,10 @@ impl Agent {
         }
         let uid = pod.identity.uid.clone();
         self.add(pod);
-        // Nothing replaces a pod without an owner if it is refused, so it goes before those that arrive with it.
+        // Nothing replaces a pod without an owner if it is refused, so it goes before those that arrive with it. The pods that it
+        // preempts may be in slots that are not decided yet.
         if slot.kind().as_str() == POD_KIND {
-            self.admit(now, &uid);
-            self.step_next.insert(uid);
+            self.admit_next.push_back(uid);
         }
     }
 

@@ -49,3 +49,19 @@ fn what_fits_once_another_has_stopped_waits_for_it() {
     world.work();
     assert_eq!(world.runtime.running(), [id(1, 2, 0)]);
 }
+
+#[test]
+fn a_bare_pod_waits_for_the_one_that_it_preempts_whatever_their_names() {
+    let big = json!([{"name": "web", "image": "web:1", "resources": {"requests": {"cpu": "3"}}}]);
+    let bare = |name: &str| ObjectKey::root(&Kind::new("Namespace"), "default", 1).child(&Kind::new("Pod"), name, 1);
+    let placed = |name: &str| SlotInputs { slot: bare(name), ..facts_of(0, vec![value(1, Some(1), None)], &big) };
+    for (victim, preemptor) in [("a", "z"), ("z", "a")] {
+        let mut world = World::ready();
+        world.learn(placed(victim));
+        world.work();
+        world.give(Input::Slots { changed: vec![placed(preemptor)], removed: vec![bare(victim)] });
+        world.work();
+        let report = &world.reports[bare(preemptor).uid(&CLUSTER).to_string().as_str()];
+        assert_eq!(report.phase, Phase::Running, "{preemptor} preempts {victim}");
+    }
+}
