@@ -296,7 +296,8 @@ fn a_tag_that_has_moved_is_named_with_a_command_that_updates_it() -> Outcome<()>
 fn an_image_with_a_second_tag_is_still_updated() -> Outcome<()> {
     let cluster = form(2, 1)?;
     let (host, far) = (cluster.lab().host(1), cluster.lab().host(2));
-    let name = format!("localhost:{}/shop/app:1", registry::PORT);
+    // It sorts before the second tag.
+    let name = format!("127.0.0.1:{}/shop/app:1", registry::PORT);
     let _serving = Registry::start(host)?;
     // Built elsewhere, so that the first host knows it only from the registry.
     let publish = |version: &str| {
@@ -313,6 +314,8 @@ fn an_image_with_a_second_tag_is_still_updated() -> Outcome<()> {
     };
     let compose = "skein compose --project-name shop --progress quiet";
     publish("1")?;
+    // An image that is tagged within a minute of its creation counts as built here.
+    std::thread::sleep(Duration::from_secs(62));
     shell(
         host,
         &format!("echo 'services: {{app: {{image: \"{name}\"}}}}' >compose.yaml; docker pull {name}; {compose} up -d"),
@@ -322,6 +325,6 @@ fn an_image_with_a_second_tag_is_still_updated() -> Outcome<()> {
     // The daemon lists the engine's images every few seconds.
     eventually("the second tag", TIMEOUT, || prints(&cluster, 1, "skein image ls", "before-update"))?;
     shell(host, &format!("{compose} pull; {compose} up -d"))?;
-    let running = "docker ps --quiet --filter label=io.kubernetes.container.name=app --filter label=version=2";
+    let running = "docker ps --quiet --filter label=skein.dev/container=app --filter label=version=2";
     shell(host, &format!("{running} | grep .")).map(drop)
 }
