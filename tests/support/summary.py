@@ -34,13 +34,11 @@ def main(run: argparse.Namespace) -> None:
     failed = [(name_of(case), reason) for case in cases if (reason := reason_of(case)) is not None]
     passed = len(cases) - len(failed) + len(run.passed)
     failed += [(name, []) for name in run.failed]
-    for name, reason in failed:
-        print(f"FAILED   {name}", *reason, sep="\n         ")
-    for name, advice in run.not_run:
-        print(f"NOT RUN  {name}\n         {advice.splitlines()[-1]}")
-    totals = f"{passed} passed, {len(failed)} failed, {len(run.not_run)} not run; {run.left} more are left to tests/long"
-    run.totals.write_text(f"{totals}\n")
-    print(totals)
+    lines = ["\n         ".join([f"FAILED   {name}", *reason]) for name, reason in failed]
+    lines += [f"NOT RUN  {name}\n         {advice.splitlines()[-1]}" for name, advice in run.not_run]
+    lines.append(f"{passed} passed, {len(failed)} failed, {len(run.not_run)} not run; {run.left} more are left to tests/long")
+    run.totals.write_text("".join(f"{line}\n" for line in lines))
+    print(*lines, sep="\n")
 
 
 if __name__ == "__main__":
@@ -50,5 +48,5 @@ if __name__ == "__main__":
     parser.add_argument("--failed", action="append", default=[], metavar="SUITE", help="likewise")
     parser.add_argument("--not-run", action="append", default=[], nargs=2, metavar=("TEST", "ADVICE"))
     parser.add_argument("--left", type=int, required=True, help="how many tests only tests/long runs")
-    parser.add_argument("--totals", type=Path, required=True, help="a file for the last line")
+    parser.add_argument("--totals", type=Path, required=True, help="a file for the failures and the totals")
     main(parser.parse_args())
