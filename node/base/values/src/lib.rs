@@ -13,6 +13,7 @@ pub mod kind;
 pub mod lineage;
 pub mod quantity;
 pub mod rank;
+pub mod routes;
 pub mod schedule;
 pub mod selector;
 pub mod shares;

@@ -10,6 +10,7 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 use skein_net::is_container_bridge;
 use skein_netplan::plan::{DEVICE, GATEWAY, POD_LINK_PREFIX, Protocol, TUNNEL_OVERHEAD};
+use skein_values::routes::{self, Route};
 
 use super::upstream;
 
@@ -62,20 +63,11 @@ impl Machine {
 
 /// The networks in the main routing table, except the pod network's own.
 fn networks(routes: &str) -> Vec<Ipv4Net> {
-    /// `RTF_REJECT`: an unreachable route.
-    const REJECT: u32 = 0x200;
-    let number = |text: &str| u32::from_str_radix(text, 16).ok();
-    // Addresses are in native byte order.
-    let address = |text: &str| Some(Ipv4Addr::from(number(text)?.to_ne_bytes()));
-    let network = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let [link, to, _, flags, _, _, _, mask, ..] = fields[..] else { return None };
-        let network = Ipv4Net::with_netmask(address(to)?, address(mask)?).ok()?;
-        let is_ours = link == DEVICE || link.starts_with(POD_LINK_PREFIX);
-        let leads_on = number(flags)? & REJECT == 0 && network.prefix_len() >= WIDEST_PREFIX;
-        (leads_on && !is_ours).then_some(network)
-    };
-    let found: BTreeSet<Ipv4Net> = routes.lines().filter_map(network).collect();
+    let is_ours = |route: &Route<'_>| route.interface == DEVICE || route.interface.starts_with(POD_LINK_PREFIX);
+    let usable = routes::parse(routes).filter(|route| !route.is_unreachable && !is_ours(route));
+    let narrow = usable.filter(|route| route.prefix_length >= WIDEST_PREFIX);
+    let found: BTreeSet<Ipv4Net> =
+        narrow.filter_map(|route| Ipv4Net::new(route.destination, route.prefix_length).ok()).collect();
     found.into_iter().collect()
 }
 
@@ -118,10 +110,7 @@ fn own_addresses() -> Vec<(IpAddr, String)> {
 
 /// The interfaces of the default route and of the ways to peers. Others, such as an idle VPN's, carry nothing of the cluster's.
 fn used_links(routes: &str, own: &[(IpAddr, String)], peers: &[IpAddr]) -> BTreeSet<String> {
-    let default = routes.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [link, "00000000", _, _, _, _, _, "00000000", ..] => Some(link.to_owned()),
-        _ => None,
-    });
+    let default = routes::parse(routes).find(|route| route.prefix_length == 0).map(|route| route.interface.to_owned());
     let sources: BTreeSet<IpAddr> = peers.iter().copied().filter_map(source_for).collect();
     let of_peers = own.iter().filter(|(address, _)| sources.contains(address)).map(|(_, link)| link.clone());
     let is_neighbour = |peer: &IpAddr| matches!(peer, IpAddr::V6(six) if six.is_unicast_link_local());

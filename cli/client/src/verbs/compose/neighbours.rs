@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::Ipv4Addr;
 
 use futures::future::join_all;
 use serde::Deserialize;
@@ -82,14 +81,9 @@ impl Inspected {
 
 /// The interface that is directly connected to a subnet such as `192.168.1.0/24`.
 fn interface_on(subnet: &str, routes: &str) -> Option<String> {
-    // Addresses are in native byte order.
-    let address = |text: &str| Some(Ipv4Addr::from(u32::from_str_radix(text, 16).ok()?.to_ne_bytes()));
-    routes.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let [interface, to, gateway, _, _, _, _, mask, ..] = fields[..] else { return None };
-        let network = format!("{}/{}", address(to)?, address(mask)?.to_bits().count_ones());
-        (network == subnet && address(gateway)?.is_unspecified()).then(|| interface.to_owned())
-    })
+    let mut connected = skein_values::routes::parse(routes).filter(|route| route.gateway.is_none());
+    let route = connected.find(|route| format!("{}/{}", route.destination, route.prefix_length) == subnet)?;
+    Some(route.interface.to_owned())
 }
 
 /// The project's external networks that this computer's Docker has. None if this user cannot ask a Docker.
