@@ -6,7 +6,7 @@
 //! The link of a pod that has ended is left to the kernel. Its closed sockets may still hold the end of a response, and they keep the
 //! namespace alive until that is delivered or times out. The link goes with the namespace, or when its address is reused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
@@ -48,9 +48,11 @@ pub(super) async fn apply(
 ) -> Result<(BTreeMap<Ipv4Addr, u32>, Vec<(Name, LinkError)>), LinkError> {
     let (mut attached, mut failed) = (BTreeMap::new(), Vec::new());
     let mut wanted: BTreeMap<String, (&Pod, String)> = BTreeMap::new();
+    let mut running = BTreeSet::new();
     for pod in &plan.pods {
         match note(pod) {
             Ok(note) => {
+                running.insert(note.clone());
                 wanted.entry(pod_link_name(pod.address)).or_insert((pod, note));
             }
             Err(error) => failed.push((pod.name.clone(), error)),
@@ -62,7 +64,7 @@ pub(super) async fn apply(
             Some((pod, note)) if *note == link.alias && link.up => {
                 attached.insert(pod.address, link.index);
             }
-            None if has_ended(plan, name, link) => {}
+            None if has_ended(plan, &running, name, link) => {}
             _ => delete(handle, name, link.index).await?,
         }
     }
@@ -80,11 +82,11 @@ pub(super) async fn apply(
     Ok((attached, failed))
 }
 
-/// Whether a complete link in this node's subnet belongs to a pod that has left the plan. A pod that is still in the plan has another
-/// address now, and its old link would escape its policies.
-fn has_ended(plan: &Plan, name: &str, link: &Link) -> bool {
-    let Some((owner, _)) = link.alias.split_once(' ') else { return false };
-    plan.pods.iter().all(|pod| pod.name.as_str() != owner)
+/// Whether a complete link in this node's subnet belongs to a pod that has left the plan. `running` has the aliases of the pods in the plan,
+/// which tell a pod from a successor of its name. A pod that is still there has another address now, and its old link would escape its policies.
+fn has_ended(plan: &Plan, running: &BTreeSet<String>, name: &str, link: &Link) -> bool {
+    link.alias.contains(' ')
+        && !running.contains(&link.alias)
         && plan.node.subnet.hosts().any(|address| pod_link_name(address) == name)
 }
 

@@ -157,7 +157,10 @@ fn the_end_of_a_response_arrives_after_its_pod_has_ended() {
         }
     }
     drop((response, listener));
-    (host.plan.pods, host.plan.services) = (Vec::new(), Vec::new());
+    // A StatefulSet's next pod has the same name.
+    let successor = Netns::new("successor");
+    host.plan.pods[0] = Pod { netns: successor.path(), address: address("10.64.1.3"), ..host.plan.pods[0].clone() };
+    host.plan.services.clear();
     host.apply();
     download.set_read_timeout(Some(PATIENCE)).unwrap();
     assert_eq!(download.read_to_end(&mut Vec::new()).unwrap(), written);
