@@ -531,4 +531,16 @@ mod tests {
         let _first = open(dir.path()).unwrap();
         assert!(matches!(open(dir.path()), Err(DiskError::InUse(_))));
     }
+
+    #[test]
+    fn a_daemon_waits_for_the_lock_of_its_killed_predecessor() {
+        let dir = tempfile::tempdir().unwrap();
+        let predecessor = open(dir.path()).unwrap();
+        let ending = std::thread::spawn(move || {
+            std::thread::sleep(std::time::Duration::from_millis(200));
+            drop(predecessor);
+        });
+        open_after_predecessor(dir.path()).unwrap();
+        ending.join().unwrap();
+    }
 }

@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn a_bucket_without_credentials_is_refused_before_any_request() {
         let error = Location::parse("s3://bucket/x", |_| None).unwrap_err();
-        assert!(error.to_string().contains("AWS_ACCESS_KEY_ID"), "{error}");
+        assert!(error.to_string().contains("sudo --preserve-env=AWS_ACCESS_KEY_ID,"), "{error}");
     }
 
     #[test]

@@ -133,4 +133,17 @@ mod tests {
         assert_eq!(found(&data, true, LABEL_NODE), None);
         assert_eq!(found(root.path(), true, "any"), None);
     }
+
+    #[test]
+    fn dozzle_groups_only_a_projects_containers() {
+        let group_of = |spec: &ContainerSpec| {
+            let mut body = ContainerCreateBody::default();
+            label_group(spec, &mut body);
+            body.labels.and_then(|mut labels| labels.remove(DOZZLE_GROUP))
+        };
+        let mut spec = super::super::container::tests::spec();
+        assert_eq!(group_of(&spec), None);
+        spec.extras.engine.labels.insert(NAME.to_owned(), "shop-web-1".to_owned());
+        assert_eq!(group_of(&spec), Some(spec.namespace));
+    }
 }
