@@ -179,6 +179,7 @@ fn of_pod(view: &View, slot: &ObjectKey, pod: &PodView) -> Vec<String> {
             let silent = seconds(view.now.mono.since(node.last_contact));
             format!("It was placed on {name}, which has not been heard of here for {silent}.")
         }
+        Some(_) if pod.status.as_deref().is_some_and(PodStatus::has_ended) => format!("It was placed on {name}."),
         Some(_) => format!("It runs on {name}."),
     }];
     sentences.extend(node.and_then(|node| of_place(view, node)));
