@@ -59,13 +59,22 @@ pub struct VolumeSpec {
     pub group_change: storage::GroupChange,
     /// Set for a claim's folder, which is made only once.
     pub marker: Option<storage::Marker>,
+    /// The `sizeLimit` of an `emptyDir`, in bytes.
+    pub size_limit: Option<u64>,
 }
 
 impl VolumeSpec {
     /// A volume that is no claim.
     #[must_use]
     pub fn new(name: &str, kind: VolumeKind, group: Option<u32>) -> Self {
-        VolumeSpec { name: name.to_owned(), kind, group, group_change: storage::GroupChange::Never, marker: None }
+        VolumeSpec {
+            name: name.to_owned(),
+            kind,
+            group,
+            group_change: storage::GroupChange::Never,
+            marker: None,
+            size_limit: None,
+        }
     }
 }
 

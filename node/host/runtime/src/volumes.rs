@@ -1,6 +1,6 @@
 //! Pod volumes: a directory per pod under the data directory, and one in memory for data that must not reach disk. The agent decides
 //! their contents. `files` swaps files atomically, `beneath` confines paths to their volume, `markers` keeps claims from starting empty,
-//! `group` applies `fsGroup`, `remapped` follows `userns-remap`, and `shares` mounts SMB.
+//! `group` applies `fsGroup`, `remapped` follows `userns-remap`, `shares` mounts SMB, and `tmpfs` sizes in-memory volumes.
 
 mod beneath;
 mod files;
@@ -8,6 +8,7 @@ mod group;
 pub mod markers;
 mod remapped;
 mod shares;
+mod tmpfs;
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
@@ -118,12 +119,19 @@ impl VolumeStore {
     pub(super) fn remove(&self, uid: &str) -> Result<(), String> {
         let uid = sound(uid)?;
         self.shares.unmount(uid)?;
+        self.unmount_memory(uid);
         for root in [&self.disk, &self.memory] {
             remove_all(&root.join(uid))?;
         }
         self.touched().remove(uid);
         self.group_changes().retain(|(pod, _), _| pod != uid);
         Ok(())
+    }
+
+    fn unmount_memory(&self, uid: &str) {
+        if let Err(error) = tmpfs::unmount_all(&self.memory.join(uid)) {
+            tracing::warn!(uid, %error, "an in-memory volume of a deleted pod stays mounted");
+        }
     }
 
     /// How many bytes some volumes of a pod take, by their names.
@@ -155,6 +163,7 @@ impl VolumeStore {
                 if with_containers.contains(uid) || self.touched().contains(uid) {
                     continue;
                 }
+                self.unmount_memory(uid);
                 if let Err(why) = remove_all(&entry.path()) {
                     tracing::warn!("cannot remove a volume of a deleted pod: {why}");
                 }
@@ -283,7 +292,14 @@ impl VolumeStore {
             VolumeKind::Nfs => Ok(()),
             VolumeKind::Smb(mount) => self.shares.mount(uid, name, mount),
             VolumeKind::Empty { memory } => {
-                at(*memory).and_then(|dir| directory(&dir, group).and_then(|()| give(&dir)))
+                let dir = at(*memory)?;
+                // A mount on an existing directory would hide the files of a running pod.
+                let size = volume.size_limit.filter(|_| *memory && !dir.exists());
+                directory(&dir, group).and_then(|()| give(&dir))?;
+                if let Some(Err(error)) = size.map(|bytes| tmpfs::mount_sized(&dir, bytes)) {
+                    tracing::warn!(uid, name, %error, "cannot mount a tmpfs, so the sizeLimit is enforced by eviction");
+                }
+                Ok(())
             }
             VolumeKind::Files { files, memory } => {
                 // Before anything is made: a token belongs in memory alone.

@@ -465,7 +465,7 @@ async fn a_pods_containers_share_its_volumes_and_see_changes_and_nothing_is_left
             files("config", text, false),
             files("secret", "s3cret", true),
             empty("empty", false),
-            empty("empty-memory", true),
+            VolumeSpec { size_limit: Some(2 << 20), ..empty("empty-memory", true) },
         ]
     };
     lay_out(&mut runtime, "v1", volumes("one")).await.unwrap();
@@ -477,7 +477,8 @@ async fn a_pods_containers_share_its_volumes_and_see_changes_and_nothing_is_left
     assert_eq!(runtime.exit().await.1.code, Some(0));
     let user = Security { user: Some(1000), groups: vec![4242], no_new_privileges: true, ..Security::default() };
     let line = "head -n 1 /mnt/empty/f /mnt/empty-memory/s; while ! head -n 1 /mnt/config/key | busybox grep two; do sleep 0.1; done; \
-                echo x > /mnt/config/new || echo read-only; echo y > /mnt/empty/g && busybox id -G";
+                echo x > /mnt/config/new || echo read-only; echo y > /mnt/empty/g && busybox id -G; \
+                echo z > /mnt/empty-memory/z && busybox stat -f -c 'blocks: %b' /mnt/empty-memory";
     runtime.run(ContainerSpec { security: user, ..with_volumes("v1", "main", line) }).await;
     runtime.run(with_volumes("v1", "beside", "while ! head /mnt/empty/g 2>/dev/null; do sleep 0.1; done")).await;
     lay_out(&mut runtime, "v1", volumes("two")).await.unwrap();
@@ -486,7 +487,7 @@ async fn a_pods_containers_share_its_volumes_and_see_changes_and_nothing_is_left
     }
     let main = ContainerRef { container: "main".into(), ..id("v1") };
     let log = read(&runtime, &main, LogOptions::default()).await;
-    for word in ["from init", "s3cret", "two\n", "read-only", "0 4242"] {
+    for word in ["from init", "s3cret", "two\n", "read-only", "0 4242", "blocks: 512\n"] {
         assert!(log.contains(word), "{word} not in {log}");
     }
     let held = engine.dir().join("n1/volumes/v1");
@@ -507,6 +508,7 @@ async fn a_pods_containers_share_its_volumes_and_see_changes_and_nothing_is_left
     assert!(engine.dir().join("n1/volumes/v2").exists());
     later.list().await;
     assert!(!engine.dir().join("n1/volumes/v2").exists());
+    assert!(!std::fs::read_to_string("/proc/self/mountinfo").unwrap().contains("/empty-memory "));
     let missing = VolumeKind::Host { path: "/no/such".to_owned(), kind: "Directory".to_owned() };
     let why = lay_out(&mut later, "v3", vec![VolumeSpec::new("h", missing, None)]).await;
     assert!(why.unwrap_err().contains("hostPath type check failed"));

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use skein_model::objects::persistent_volume::VolumeSource;
 use skein_model::objects::pod::volume::{
-    ClaimedVolume, ConfigMapVolume, DEFAULT_MODE, DownwardApi, DownwardApiFile, KeyToPath, TokenProjection, Volume,
-    VolumeMount,
+    ClaimedVolume, ConfigMapVolume, DEFAULT_MODE, DownwardApi, DownwardApiFile, EmptyDir, KeyToPath, TokenProjection,
+    Volume, VolumeMount,
 };
 use skein_model::objects::pod::{Container, PodSpec};
 use skein_model::objects::source::{SourceKind, SourceName, Sources};
@@ -37,6 +37,7 @@ pub(crate) fn volumes(pod: &PodFields<'_>, are_in_use: bool) -> Result<Arc<[Volu
     let volumes = pod.template.spec.mounted_volumes().map(|volume| {
         let failed = |why: String| format!("MountVolume.SetUp failed for volume \"{}\" : {why}", volume.name);
         let mut spec = VolumeSpec::new(&volume.name, kind(volume, pod).map_err(failed)?, group);
+        spec.size_limit = volume.empty_dir.as_ref().and_then(EmptyDir::limit_bytes);
         let claimed = volume.persistent_volume_claim.as_ref().filter(|_| volume.host_path.is_none());
         if let Some(claimed) = claimed {
             let source = pod.sources.get(&SourceName::new(SourceKind::VolumeClaim, &claimed.claim_name));
