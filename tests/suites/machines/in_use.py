@@ -10,8 +10,6 @@ import parts
 from qemu import IN_LAN, Failure, Machine, ensure, eventually, run
 
 PUBLISHED, OF_HOST = 8090, 8093
-# Under emulation, the kernel's statistics of memory accesses take a tenth of the processor, and probing for KVM a minute.
-QUICK = ("damon_stat.enabled=N", "module_blacklist=kvm_amd,kvm")
 PROJECT = {
     "services": {
         "site": {
@@ -79,7 +77,7 @@ class InUse:
     def owner(self) -> str:
         """the owner runs a Compose project under Docker, behind ufw"""
         machine = self.machine
-        machine.switch_on(*QUICK)
+        machine.switch_on()
         self.package = parts.package(None, self.program)
         machine.await_login()
         facts = machine.sh("docker info --format '{{.ServerVersion}} v{{.CgroupVersion}} {{.SecurityOptions}} {{.DriverStatus}}'")
@@ -143,7 +141,7 @@ class InUse:
         """at a reboot, systemd stops no container of Podman before the daemon has ended"""
         self.machine.cut_power()
         machine = self.with_podman
-        machine.switch_on(*QUICK, "systemd.mask=docker.service", "systemd.mask=docker.socket")
+        machine.switch_on("systemd.mask=docker.service", "systemd.mask=docker.socket")
         machine.await_login()
         machine.sh("cat >/root/skein.deb; dpkg -i /root/skein.deb", stdin=self.package)
         machine.sh(f"podman import - docker.io/library/{parts.IMAGE}", stdin=parts.image())

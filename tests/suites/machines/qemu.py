@@ -5,7 +5,7 @@ import shlex
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
@@ -14,11 +14,18 @@ T = TypeVar("T")
 
 NETNS = "skein-machines"
 IN_LAN = ["nsenter", f"--net=/run/netns/{NETNS}"]
+ACCELERATOR = os.environ.get("SKEIN_QEMU_ACCEL", "tcg")
+# An emulated machine can be too slow to renew a lease or to start a container in time. Its clocks therefore run this many times slower than
+# the host's, which to its programs is a faster processor. Time limits are in the machines' seconds.
+SLOWDOWN = int(os.environ.get("SKEIN_QEMU_SLOWDOWN", "4")) if ACCELERATOR == "tcg" else 1
+STARTED = time.time()
 # Under emulation a boot takes minutes.
 LIMIT_S = 400
 # The pause between two looks doubles from the first to the last. A look every few seconds leaves ARM64 no time to start a container.
 FIRST_PAUSE_S = 3
 LAST_PAUSE_S = 20
+# Under emulation these are expensive, and so is probing for KVM.
+QUICK = ("mitigations=off", "damon_stat.enabled=N", "init_on_alloc=0")
 
 
 class Failure(Exception):
@@ -30,11 +37,26 @@ def ensure(holds: object, otherwise: object) -> None:
         raise Failure(str(otherwise))
 
 
+def machine_time() -> float:
+    """What the machines' clocks show, in seconds since 1970."""
+    return STARTED + (time.time() - STARTED) / SLOWDOWN
+
+
+def slowed_clocks() -> list[str]:
+    """The prefix that runs qemu on the machines' time."""
+    if SLOWDOWN == 1:
+        return []
+    now = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(machine_time()))
+    # The dynamic linker expands $LIB. The program faketime would keep qemu as a child, which a power cut must end.
+    return ["env", "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", f"FAKETIME=@{now} x{1 / SLOWDOWN}"]
+
+
 def run(*command: str | Path, stdin: bytes = b"", env: dict[str, str] | None = None, limit_s: int = LIMIT_S) -> str:
     """What a command that must succeed prints."""
     words = [str(word) for word in command]
+    timeout, variables = limit_s * SLOWDOWN, os.environ | (env or {})
     try:
-        ended = subprocess.run(words, input=stdin, capture_output=True, timeout=limit_s, env=os.environ | (env or {}), check=False)
+        ended = subprocess.run(words, input=stdin, capture_output=True, timeout=timeout, env=variables, check=False)
     except subprocess.TimeoutExpired as error:
         raise Failure(f"{words[-1]}: no end after {limit_s} s") from error
     printed = ended.stdout.decode(errors="replace").strip()
@@ -44,13 +66,13 @@ def run(*command: str | Path, stdin: bytes = b"", env: dict[str, str] | None = N
 
 def eventually(what: str, look: Callable[[], T]) -> T:
     """Tries until `look` raises no failure."""
-    deadline = time.monotonic() + LIMIT_S
+    deadline = machine_time() + LIMIT_S
     pause_s = FIRST_PAUSE_S
     while True:
         try:
             return look()
         except Failure as failure:
-            if time.monotonic() > deadline:
+            if machine_time() > deadline:
                 raise Failure(f"{what} did not come in {LIMIT_S} s: {failure}") from failure
         time.sleep(pause_s)
         pause_s = min(pause_s * 2, LAST_PAUSE_S)
@@ -74,10 +96,11 @@ class Machine:
         return self.folder / f"{self.name}.{extension}"
 
     def accelerator(self) -> str:
-        return os.environ.get("SKEIN_QEMU_ACCEL", "tcg")
+        return ACCELERATOR
 
-    def switch_on(self, *kernel_words: str) -> None:
-        words = ["root=/dev/vda rw mitigations=off systemd.show_status=1", f"console={self.SERIAL_PORT}", f"systemd.hostname={self.name}"]
+    def switch_on(self, *kernel_words: str, without_modules: Sequence[str] = ()) -> None:
+        words = ["root=/dev/vda rw systemd.show_status=1", *QUICK, f"console={self.SERIAL_PORT}", f"systemd.hostname={self.name}"]
+        blocked = ",".join(["kvm_amd", "kvm", *without_modules])
         options = {
             "-accel": self.accelerator(),
             "-smp": str(self.processors),
@@ -86,14 +109,14 @@ class Machine:
             "-monitor": f"unix:{self.file('monitor')},server,nowait",
             "-kernel": str(self.image / "kernel"),
             "-initrd": str(self.image / "initrd"),
-            "-append": " ".join([*words, *kernel_words]),
+            "-append": " ".join([*words, f"module_blacklist={blocked}", *kernel_words]),
             # A power cut ends qemu, not its host. So the guest loses what it has not written, and nothing that it has flushed.
             "-drive": f"file={self.file('img')},format=raw,if=virtio,cache=unsafe",
             "-netdev": f"tap,id=lan,ifname=tap{self.number},script=no,downscript=no",
             "-device": f"virtio-net-pci,netdev=lan,mac=52:54:00:00:00:0{self.number},romfile=",
         }
         flags = [word for pair in options.items() for word in pair]
-        self.process = subprocess.Popen([*IN_LAN, *self.EMULATOR, "-no-reboot", "-device", "virtio-rng-pci", *flags])
+        self.process = subprocess.Popen([*IN_LAN, *slowed_clocks(), *self.EMULATOR, "-no-reboot", "-device", "virtio-rng-pci", *flags])
 
     def await_login(self) -> None:
         eventually(f"the login at {self.name}", lambda: self.sh("true"))
@@ -125,14 +148,14 @@ class Machine:
     def shut_down(self) -> float:
         """Reboots as far as the reset. Returns how many seconds that took."""
         assert self.process
-        begun = time.monotonic()
+        begun = machine_time()
         self.sh("systemctl --no-block reboot")
         try:
-            self.process.wait(LIMIT_S)
+            self.process.wait(LIMIT_S * SLOWDOWN)
         except subprocess.TimeoutExpired as error:
             raise Failure(f"{self.name} does not go down: {self.console.read_text(errors='replace')[-2000:]}") from error
         self.cut_power()
-        return time.monotonic() - begun
+        return machine_time() - begun
 
     def cut_power(self) -> None:
         if self.process:
