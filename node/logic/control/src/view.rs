@@ -307,6 +307,8 @@ pub struct WorkloadView {
     pub has_network_claims: bool,
     /// Whether it is noted that one of its claims is replicated.
     pub has_copied_claims: bool,
+    /// Whether it has the policy `quorum` only because of such a claim.
+    pub is_quorum_implied: bool,
     /// Whether it has the annotation for automatic rollbacks.
     pub asks_for_rollback: bool,
 }

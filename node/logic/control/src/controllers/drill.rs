@@ -15,6 +15,7 @@ use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::stateful::StatefulSetSpec;
 use skein_model::runtime::reference::image_group;
 use skein_model::slot::WORKLOAD_DEPTH;
+use skein_model::volume_replicas::Record;
 
 use super::builder::{PendingPod, PlanBuilder, Target};
 use super::job;
@@ -237,6 +238,12 @@ fn needs_leases(workload: &WorkloadView) -> bool {
     workload.spec.partition() == PartitionPolicy::Quorum
 }
 
+/// Whether a running pod with these claims needs a majority: for its lease, or to drop a lost replica. It is frozen until then.
+fn needs_majority(view: &View, volumes: &Volumes<'_>, claims: &[NameKey]) -> bool {
+    let is_intact = |record: &Record| record.is_replica_fenced && !record.whole.iter().any(|node| view.is_lost(node));
+    claims.iter().filter_map(|claim| volumes.copied(claim)).any(|volume| !volume.record.as_ref().is_some_and(is_intact))
+}
+
 /// The pods of a workload that run, or are about to, on reachable nodes.
 fn running<'v>(view: &View, workload: &'v WorkloadView) -> Vec<(&'v PodSetView, &'v SlotView, &'v PodView)> {
     let slots = workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (set, slot)));
@@ -250,7 +257,14 @@ fn replace_pods<'v>(before: &View, builder: &mut PlanBuilder<'v>, workload: &'v 
     let mut stop =
         |slot: &SlotView, pod: &PodView, cause| drop(stopped.insert(slot.key.clone(), (pod.uid.clone(), cause)));
     if needs_leases(workload) && !view.quorate {
-        return pods.iter().for_each(|(_, slot, pod)| stop(slot, pod, Cause::NoMajority));
+        let volumes = Volumes::new(view);
+        for (set, slot, pod) in &pods {
+            let claims = volumes.claimed(&workload.key, slot.key.name(), &set.spec.template.needs);
+            if !workload.is_quorum_implied || view.is_lost(&pod.node) || needs_majority(view, &volumes, &claims) {
+                stop(slot, pod, Cause::NoMajority);
+            }
+        }
+        return;
     }
     let lost = || pods.iter().filter(|(_, _, pod)| view.is_lost(&pod.node));
     if workload.kind.name == DAEMON_SET_KIND {
@@ -361,7 +375,7 @@ fn stop_solo_pods(before: &View, after: &View, stopped: &mut Stopped) {
         let claims = || volumes.claimed(&solo.key, solo.key.name(), &solo.needs);
         if after.is_lost(&pod.node) {
             stopped.insert(solo.key.clone(), (pod.uid.clone(), Cause::NoOwner));
-        } else if !after.quorate && claims().iter().any(|claim| volumes.is_replicated(claim)) {
+        } else if !after.quorate && needs_majority(after, &volumes, &claims()) {
             stopped.insert(solo.key.clone(), (pod.uid.clone(), Cause::NoMajority));
         }
     }

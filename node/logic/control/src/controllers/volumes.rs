@@ -158,11 +158,6 @@ impl<'v> Volumes<'v> {
         needs.volume_claims.iter().chain(own).map(|name| namespace.name_of_child(&kind, name)).collect()
     }
 
-    /// Whether a claim has a replicated volume.
-    pub(super) fn is_replicated(&self, claim: &NameKey) -> bool {
-        self.copied(claim).is_some()
-    }
-
     /// Where a pod with these claims can run. `slot`: its slot, if that exists yet.
     pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> VolumeConstraint {
         let (mut nodes, mut choices) = (BTreeSet::new(), Vec::new());

@@ -9,6 +9,7 @@ use skein_model::objects::POD_KIND;
 use skein_model::objects::inter_pod::INDEX_MARK;
 use skein_model::objects::needs::{PodNeeds, text_map};
 use skein_model::objects::owner::Ownership;
+use skein_model::objects::partition::is_quorum_implied;
 use skein_model::objects::terminating::{Deletion, has_finalizers};
 use skein_model::objects::volume_claim::has_network_claims;
 use skein_model::objects::workload::PodSetSpec;
@@ -177,7 +178,17 @@ impl WorkloadRefresh<'_> {
         sets.iter_mut().for_each(|set| set.slots.sort_by_key(|slot| slot.number));
         let (has_network_claims, has_copied_claims) = (has_network_claims(object), has_copied_claims(object));
         let asks_for_rollback = kind.set_kind.is_some() && asks_for_rollback(object);
-        Some(WorkloadView { key, kind, spec, current, sets, has_network_claims, has_copied_claims, asks_for_rollback })
+        Some(WorkloadView {
+            key,
+            kind,
+            spec,
+            current,
+            sets,
+            has_network_claims,
+            has_copied_claims,
+            is_quorum_implied: is_quorum_implied(object),
+            asks_for_rollback,
+        })
     }
 
     fn pod_set(&mut self, object: &ObjectState) -> Option<PodSetView> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_model::devices::{DEVICES, Listed};
+use skein_model::volume_replicas::{Record, Volume};
 
 use super::volume_replicas;
 use super::volumes::{claim, with_claim};
@@ -115,6 +116,17 @@ fn a_replicated_volume_moves_only_to_a_whole_copy_and_one_without_forbids_a_dril
     assert!(drill(&mut world, OwnImages::new()).obstacle().unwrap().contains("default/data has only one whole copy"));
     world.lose(&[4]);
     assert!(drill(&mut world, OwnImages::new()).obstacle().unwrap().starts_with("n4 is unreachable"));
+}
+
+#[test]
+fn without_a_majority_a_pod_runs_on_while_all_its_replicas_remain() {
+    let (mut world, claim) = volume_replicas::running(5);
+    assert_eq!(causes(&without(&mut world, &[0, 3, 4])), [Cause::NoMajority], "an older mount has a lease");
+    let volume = Volume::read(&world.store, &claim).unwrap();
+    let record = Record { in_use: true, is_replica_fenced: true, ..volume.record.unwrap() };
+    world.edit(&volume.stored.unwrap().0, &[record.edit()]);
+    assert_eq!(causes(&without(&mut world, &[0, 3, 4])), []);
+    assert_eq!(causes(&without(&mut world, &[0, 2, 3])), [Cause::NoMajority]);
 }
 
 #[test]

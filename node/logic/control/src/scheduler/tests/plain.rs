@@ -153,6 +153,7 @@ fn workload(key: ObjectKey, current: ObjectKey, sets: Vec<PodSetView>) -> Arc<Wo
         sets,
         has_network_claims: false,
         has_copied_claims: false,
+        is_quorum_implied: false,
         asks_for_rollback: false,
     }
     .into()
