@@ -112,7 +112,8 @@ fn plan_lines(undone: &Undone) -> Vec<String> {
     let mut lines = vec![format!("Undo of {}: {}", title(&undone.operation), undone.operation.summary)];
     lines.extend(undone.steps.iter().flat_map(step_lines));
     lines.extend(undone.restarts.iter().map(|pod| format!("  restart {pod}")));
-    if undone.steps.iter().any(changes_image) && undone.snapshots.iter().all(|snapshot| !snapshot.returns) {
+    let keeps_data = undone.volumes.is_empty() && undone.snapshots.iter().all(|snapshot| !snapshot.returns);
+    if undone.steps.iter().any(changes_image) && keeps_data {
         lines.push(KEEPS_DATA.to_owned());
     }
     lines.extend(undone.snapshots.iter().map(|snapshot| format!("  {}", snapshot_line(snapshot))));

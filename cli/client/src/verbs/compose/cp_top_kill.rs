@@ -30,9 +30,12 @@ fn running(cluster: &Cluster, services: &[String]) -> Result<Vec<Container>, Fai
 /// A service's running container with this number, from 1.
 pub(super) fn nth(cluster: &Cluster, service: &str, index: usize) -> Result<Container, Failure> {
     let found = running(cluster, &[service.to_owned()])?.into_iter().nth(index.saturating_sub(1));
-    found.ok_or_else(|| {
-        Failure::new(format!("{service} has no running container {index}")).next("see: skein compose ps")
-    })
+    if let Some(container) = found {
+        return Ok(container);
+    }
+    let services = progress::services(cluster, &[service.to_owned()])?;
+    let state = services.first().map_or_else(String::new, |service| format!(" ({})", service.status));
+    Err(Failure::new(format!("{service} has no running container {index}{state}")).next("see: skein compose ps"))
 }
 
 /// The path that runs a command in a container, with the start of its query.

@@ -61,10 +61,16 @@ pub fn warning(kind: &str, workload: &Value) -> Option<&'static str> {
         && kind != super::DAEMON_SET_KIND
         && !names_policy("/metadata")
         && !names_policy("/spec/template/metadata");
-    stays.then_some(
+    let mut volumes = pod["volumes"].as_array().into_iter().flatten();
+    let has_claims = volumes.any(|volume| volume["persistentVolumeClaim"].is_object())
+        || workload.pointer("/spec/volumeClaimTemplates/0").is_some();
+    stays.then_some(if has_claims {
+        "its pods write to a folder of their machine (hostPath), so they stay on that machine, unless one of their claims is replicated; \
+         then they fail over with that volume, and get what is in that folder on the other machine"
+    } else {
         "its pods write to a folder of their machine (hostPath), so they stay on that machine, also while it is away; with the annotation \
-         skein.dev/partition: alive they start elsewhere instead, with what is in that folder there",
-    )
+         skein.dev/partition: alive they start elsewhere instead, with what is in that folder there"
+    })
 }
 
 /// The nodes that have data of a workload.

@@ -262,13 +262,18 @@ pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
 /// Whether a slot needs no explanation: its pod is ready, has succeeded, or is not wanted.
 fn is_fine(view: &View, slot: &SlotView) -> bool {
     let ended_well = |pod: &PodView| pod.status.as_ref().is_some_and(|status| status.phase == Phase::Succeeded);
-    slot.pod.as_ref().map_or(slot.rests, |pod| view.is_ready(pod) || ended_well(pod))
+    slot.pod.as_ref().map_or(slot.rests, |pod| is_serving(view, pod) || ended_well(pod))
+}
+
+/// A frozen pod keeps its readiness for the controllers, but serves no client.
+fn is_serving(view: &View, pod: &PodView) -> bool {
+    view.is_ready(pod) && pod.status.as_ref().is_none_or(|status| status.reason != cause::FROZEN)
 }
 
 /// How many of a workload's pods are ready.
 pub(super) fn readiness(view: &View, workload: &WorkloadView) -> String {
     let pods = workload.sets.iter().flat_map(|set| &set.slots).filter_map(|slot| slot.pod.as_ref());
-    let ready = pods.filter(|pod| view.is_ready(pod)).count();
+    let ready = pods.filter(|pod| is_serving(view, pod)).count();
     format!("{ready} of {} pods are ready.", workload.spec.pods())
 }
 
