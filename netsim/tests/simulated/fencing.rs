@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use serde_json::json;
+use skein_core::node::Input;
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
 use skein_gossip::injected::Bug;
 use skein_model::fitness::{Failure, Part};
@@ -10,7 +11,7 @@ use skein_model::objects::partition::PARTITION_ANNOTATION;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
 use skein_model::objects::{DEPLOYMENT_KIND, STATEFUL_SET_KIND};
 use skein_model::request::WriteOp;
-use skein_model::status::Events;
+use skein_model::status::{Events, PodStatus};
 use skein_model::volume_replicas::{CLASS, FAILOVER_ANNOTATION};
 use skein_netsim::aftermath::Database;
 use skein_netsim::workload::kinds::SINGLETON;
@@ -256,6 +257,22 @@ fn the_failover_timeout_sets_the_time_to_the_first_commit() {
 }
 
 #[test]
+fn a_primary_that_has_reconnected_after_an_outage_fails_over_in_the_usual_time() {
+    let (mut script, database) = database(3, None);
+    let rest = others(3, database.primary);
+    script.cut(&[database.primary], &rest);
+    script.cut(&rest[..1], &rest[1..]);
+    script.pass(20_000);
+    (0..3).for_each(|host| heal(&mut script, host, &others(3, host)));
+    script.until("it has a majority", 10_000, |world| {
+        world.hosts[database.others[0]].node.as_ref().unwrap().leadership().quorate
+    });
+    script.pass(1_000);
+    script.world.power_off(database.primary);
+    script.until("it commits elsewhere", 10_000, |world| database.committer(world) == Some(database.others[0]));
+}
+
+#[test]
 fn a_stopped_daemon_ends_its_pod_gracefully_and_releases_the_volume() {
     let (mut script, database) = database(3, None);
     two_machines::stop(&mut script.world, database.primary);
@@ -264,4 +281,76 @@ fn a_stopped_daemon_ends_its_pod_gracefully_and_releases_the_volume() {
     assert!(host.engine.running().next().is_none() && host.copies.workers.values().all(|worker| !worker.is_mounted));
     script.until("it commits elsewhere", 7_000, |world| database.committer(world) == Some(database.others[0]));
     script.settles();
+}
+
+/// Returns how long a partitioned primary's shutdown takes, and whether its pod was stopped. The partition may heal meanwhile.
+fn shut_down_while_frozen(heals_after_ms: Option<u64>) -> (u64, bool) {
+    let (mut script, database) = database(3, None);
+    set_failover(&mut script, 60);
+    let (primary, rest) = (database.primary, others(3, database.primary));
+    script.cut(&[primary], &rest);
+    script.pass(4_000);
+    script.world.input(primary, Input::ShuttingDown);
+    if let Some(delay_ms) = heals_after_ms {
+        script.pass(delay_ms);
+        assert!(script.node(primary).stop_waits_for().is_some(), "the pod was given no time to thaw");
+        heal(&mut script, primary, &rest);
+    }
+    let is_done = |world: &World| world.hosts[primary].node.as_ref().is_some_and(|it| it.stop_waits_for().is_none());
+    let took_ms = script.until("the shutdown ends", 55_000, is_done);
+    (took_ms, script.world.hosts[primary].engine.running().next().is_none())
+}
+
+#[test]
+fn a_shutdown_does_not_wait_long_for_a_frozen_pod() {
+    let (took_ms, was_stopped) = shut_down_while_frozen(None);
+    assert!((14_000..16_000).contains(&took_ms) && !was_stopped, "{took_ms} ms");
+}
+
+#[test]
+fn a_pod_that_thaws_during_a_shutdown_stops_gracefully() {
+    assert!(shut_down_while_frozen(Some(5_000)).1);
+}
+
+#[test]
+fn a_stopping_daemon_waits_for_a_short_freeze_to_end() {
+    let (mut script, database) = database(3, None);
+    let (primary, rest) = (database.primary, others(3, database.primary));
+    script.cut(&[primary], &rest);
+    script.cut(&rest[..1], &rest[1..]);
+    script.pass(5_000);
+    two_machines::stop(&mut script.world, primary);
+    script.pass(5_000);
+    (0..3).for_each(|host| heal(&mut script, host, &others(3, host)));
+    script.until("the daemon ends", 20_000, |world| world.hosts[primary].node.is_none());
+    assert!(script.world.hosts[primary].engine.running().next().is_none(), "the pod runs on, and will be killed");
+}
+
+#[test]
+fn a_replacement_says_when_the_volume_fails_over() {
+    let (mut script, database) = database(3, None);
+    set_failover(&mut script, 60);
+    script.world.power_off(database.primary);
+    script.pass(20_000);
+    let store = script.node(database.others[0]).store();
+    let events: Events = postcard::from_bytes(&store.report(&store.me(), "events").unwrap().body).unwrap();
+    let pod = &events.ring.iter().rfind(|event| event.reason == "Scheduled").unwrap().uid;
+    let status: PodStatus =
+        postcard::from_bytes(&store.report(&store.me(), &format!("pod/{pod}")).unwrap().body).unwrap();
+    let status = format!("{:?}", status.containers);
+    assert!(status.contains("it fails over after 60 s of silence from that node"), "{status}");
+}
+
+#[test]
+fn a_deposed_pod_is_reported_as_killed_and_never_as_thawed() {
+    let (mut script, database) = database(3, None);
+    let rest = others(3, database.primary);
+    script.cut(&[database.primary], &rest);
+    script.until("it commits elsewhere", 15_000, |world| database.committer(world) == Some(database.others[0]));
+    heal(&mut script, database.primary, &rest);
+    script.pass(10_000);
+    let store = script.node(database.primary).store();
+    let events: Events = postcard::from_bytes(&store.report(&store.me(), "events").unwrap().body).unwrap();
+    let count = |reason: &str| events.ring.iter().filter(|event| event.reason == reason).count();
+    assert_eq!(["Frozen", "VolumeLost", "Thawed"].map(count), [1, 1, 0], "{:?}", events.ring);
 }

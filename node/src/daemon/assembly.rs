@@ -116,6 +116,9 @@ pub(super) async fn assemble(
             running.stopping.send_replace(signalled);
             let stop = signalled.unwrap_or(Stop::Daemon);
             stopping::hand_over(&running.handle, stop).await;
+            if let (Stop::Machine, Some(host)) = (stop, &running.volumes) {
+                stopping::withdraw_replicas(&running.handle, host.clone()).await;
+            }
             running.stop.cancel();
             api.shutdown().await;
             Ok(stop)

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use skein_core::node::Input;
 use skein_handle::core_handle::CoreHandle;
+use skein_volumes::Host;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
@@ -16,6 +18,10 @@ use super::restart;
 const DAEMON_LIMIT: Duration = Duration::from_secs(3);
 /// How long a shutdown waits, or a daemon for the pods that it stops: pods serve for up to 15 s and then have 30 s to end. The unit's `TimeoutStopSec` leaves time for the rest.
 const MACHINE_LIMIT: Duration = Duration::from_secs(55);
+/// How long a shutdown waits for other nodes to drop its replicas.
+const DROP_LIMIT: Duration = Duration::from_secs(5);
+/// The time for a decision that this node has stored to be acknowledged to its proposer.
+const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(300);
 const SYSTEMD_LIMIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -107,5 +113,26 @@ pub(super) async fn hand_over(core: &CoreHandle, stop: Stop) {
             return warn!("this node has waited {} s for {what}, and stops now", begun.elapsed().as_secs());
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Stops receiving, and returns once no other node's pods depend on this node's replicas, or its time is up.
+pub(super) async fn withdraw_replicas(core: &CoreHandle, host: Host) {
+    let is_required = async || core.query(|node, _| node.has_required_replica()).await.unwrap_or(false);
+    if !is_required().await {
+        return;
+    }
+    let withdrawal = async {
+        // It fails only by a panic, and the receiver is then ended with the other processes.
+        let _ = spawn_blocking(move || host.stop_receiving()).await;
+        while is_required().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    match timeout(DROP_LIMIT, withdrawal).await {
+        Ok(()) => sleep(ACKNOWLEDGEMENT_DELAY).await,
+        Err(_) => {
+            warn!("other nodes have not dropped this node's replicas, so their pods may be frozen until it returns");
+        }
     }
 }

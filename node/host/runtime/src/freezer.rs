@@ -177,7 +177,8 @@ impl Freezer {
     pub(crate) async fn supervise(self: Arc<Self>) {
         let mut has_warned = false;
         loop {
-            let is_needed = !self.state().pods.is_empty();
+            // A shutdown removes the directory, which kills its pods.
+            let is_needed = !self.state().pods.is_empty() && self.dir.exists();
             match if is_needed { self.start_process() } else { Ok(()) } {
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
                     tracing::error!(%error, "the freezer cannot be started, so a deposed pod could serve stale reads");

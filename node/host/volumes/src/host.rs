@@ -64,6 +64,8 @@ pub struct Host {
     listen: SocketAddr,
     /// Whether new copies get sums. Clones share it.
     has_sums: Arc<AtomicBool>,
+    /// Whether the receiver must not be started again. Clones share it.
+    is_going_down: Arc<AtomicBool>,
 }
 
 /// What a volume's first copy is made from.
@@ -150,7 +152,8 @@ impl Host {
         let tag = volume_mounts::tag(&data);
         let run = Path::new(RUN).join(format!("{RUN_PREFIX}{tag}"));
         let mounts = volume_mounts::parent(&tag);
-        let host = Host { data, run, mounts, program, secret, listen, has_sums: Arc::default() };
+        let (has_sums, is_going_down) = Default::default();
+        let host = Host { data, run, mounts, program, secret, listen, has_sums, is_going_down };
         host.adopt_old_mounts();
         for unfinished in entries(&host.data.join(COPIES)).filter(|name| name.ends_with(UNFINISHED)) {
             // The receiver may be making it just now, and then tries again.
@@ -311,7 +314,7 @@ impl Host {
         let volumes: BTreeSet<String> = least_epochs.keys().cloned().collect();
         let running = files::locker_of(&self.run.join(receiver::LOCK));
         let is_wanted = !volumes.is_empty();
-        if !is_wanted && running.is_none() {
+        if (!is_wanted && running.is_none()) || self.is_going_down.load(Ordering::Relaxed) {
             return Ok(());
         }
         let (program, copies) = (self.program.clone(), self.data.join(COPIES));
@@ -322,6 +325,12 @@ impl Host {
             running.into_iter().try_for_each(|pid| kill(pid, Signal::SIGHUP))?;
         }
         if running.is_none() { start(receiver::VERB, &self.run, receiver::LOCK) } else { Ok(()) }
+    }
+
+    /// Ends the receiver for good, because the machine goes down. Slow.
+    pub fn stop_receiving(&self) {
+        self.is_going_down.store(true, Ordering::Relaxed);
+        self.say_goodbye();
     }
 
     /// Has the receiver tell its primaries not to wait for it, and end.

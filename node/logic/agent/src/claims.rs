@@ -1,12 +1,13 @@
 //! What the local pods need of volume claims.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::ObjectKey;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
 use skein_model::volume_replicas::Usage;
 
 use super::Agent;
+use super::fencing::Succession;
 use super::pod::{Admission, Pod};
 
 /// The usage of each claim on this node.
@@ -14,6 +15,8 @@ use super::pod::{Admission, Pod};
 pub struct ClaimUsage<'a> {
     /// By namespace and name.
     named: BTreeMap<(&'a str, &'a str), Usage>,
+    /// The claims that are needed by a pod which does not wait for its predecessor.
+    needed_now: BTreeSet<(&'a str, &'a str)>,
     /// The least usage of any claim: containers that are not identified yet might use any.
     least: Usage,
 }
@@ -23,6 +26,11 @@ impl ClaimUsage<'_> {
     pub fn is_named(&self, claim: &ObjectKey) -> bool {
         claim.kind().as_str() == VOLUME_CLAIM_KIND
             && self.named.contains_key(&(claim.namespace().unwrap_or_default(), claim.name()))
+    }
+
+    /// Whether no container uses the claim, and none starts before the next input.
+    pub fn may_remount(&self, claim: &ObjectKey) -> bool {
+        self.least == Usage::Unused && !self.needed_now.contains(&(claim.namespace().unwrap_or_default(), claim.name()))
     }
 
     pub fn of(&self, claim: &ObjectKey) -> Usage {
@@ -50,6 +58,9 @@ impl Agent {
             for name in claims {
                 let known = usage.named.entry((&pod.identity.namespace, name)).or_default();
                 *known = of_pod.max(*known);
+                if of_pod > Usage::Unused && pod.succession == Succession::Free {
+                    usage.needed_now.insert((&pod.identity.namespace, name));
+                }
             }
         }
         usage

@@ -2,14 +2,29 @@
 //! [`skein_model::volume_replicas::fencing`].
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use skein_gossip::Instant;
 use skein_gossip::injected::{self, Bug};
 use skein_model::lease::LeaseName;
 use skein_model::objects::source::Sources;
 use skein_model::slot::SLOT_KIND;
 
-use super::Agent;
 use super::pod::Pod;
+use super::{Agent, Deadline};
+
+/// How long a stop of the daemon or of its machine waits for a frozen pod, which can end gracefully only after a thaw.
+pub(super) const THAW_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Whether a pod waits for the previous pod of its slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Succession {
+    /// The predecessor may be running.
+    Waiting,
+    /// The predecessor's end was noticed at this time. The pod starts at a later step, so that its volume can be remounted first.
+    EndedAt(Instant),
+    Free,
+}
 
 impl Agent {
     /// The lease names of the slots whose pods run here under replica fencing.
@@ -20,17 +35,24 @@ impl Agent {
         self.pods.values().filter(|pod| pod.may_be_running()).filter(is_fenced).filter_map(lease_name).collect()
     }
 
-    /// Whether pods are still ending because the daemon stops. A frozen pod cannot end, and is left to the freezer.
+    /// Whether pods are still ending because the daemon stops. A pod that stays frozen cannot end, and is left to the freezer.
     #[must_use]
     pub fn is_stopping_fenced_pods(&self) -> bool {
+        let Some(began) = self.fenced_stop_began else { return false };
         let is_ready = self.capacity.as_ref().is_some_and(|capacity| capacity.ready);
-        let is_ending = |pod: &Pod| pod.is_halted() && pod.may_be_running() && !self.is_frozen(pod);
-        self.stops_fenced_pods && is_ready && self.pods.values().any(is_ending)
+        let is_ending = |pod: &Pod| pod.is_halted() && pod.may_be_running() && !self.stays_frozen(pod, began);
+        is_ready && self.pods.values().any(is_ending)
     }
 
     pub(super) fn stop_fenced_pods(&mut self) {
-        self.stops_fenced_pods = true;
+        let began = *self.fenced_stop_began.get_or_insert(self.now);
+        self.timers.set(Deadline::Thaw, began + THAW_TIMEOUT);
         self.step_next.extend(self.pods.keys().cloned());
+    }
+
+    /// Whether a pod is frozen, and a stop that began at this time has waited long enough for it.
+    pub(super) fn stays_frozen(&self, pod: &Pod, stop_began: Instant) -> bool {
+        self.is_frozen(pod) && self.now.since(stop_began) >= THAW_TIMEOUT
     }
 
     /// Whether a pod would be killed while the daemon is away: by its lease, or because its replacement takes its volume over.
@@ -45,8 +67,18 @@ impl Agent {
         pod.may_be_running() && self.sources_of(pod).is_some_and(|sources| sources.frozen().is_some())
     }
 
+    /// The state of a pod's wait for its predecessor at this step.
+    pub(super) fn succession_of(&self, pod: &Pod) -> Succession {
+        match pod.succession {
+            _ if self.has_running_predecessor(pod) => Succession::Waiting,
+            Succession::Waiting => Succession::EndedAt(self.now),
+            Succession::EndedAt(at) if at == self.now => pod.succession,
+            Succession::EndedAt(_) | Succession::Free => Succession::Free,
+        }
+    }
+
     /// Whether a pod must not start yet, because another pod of its slot may still use its replicated volume (rule 8).
-    pub(super) fn has_running_predecessor(&self, pod: &Pod) -> bool {
+    fn has_running_predecessor(&self, pod: &Pod) -> bool {
         if pod.may_be_running()
             || !self.sources_of(pod).is_some_and(Sources::has_replicated_claim)
             || injected::is(Bug::StartsBesidePredecessor)

@@ -99,6 +99,8 @@ enum Deadline {
     Move(ObjectKey),
     /// More pods are to halt for the shutdown.
     Shutdown,
+    /// A stop no longer waits for frozen pods.
+    Thaw,
     /// Something of this pod.
     Pod(Arc<str>),
 }
@@ -141,7 +143,8 @@ pub struct Agent {
     has_left: bool,
     /// Since when the machine is shutting down.
     shutdown_began: Option<Instant>,
-    stops_fenced_pods: bool,
+    /// Since when the daemon is stopping the pods that would be killed without it.
+    fenced_stop_began: Option<Instant>,
     /// The last reports of an earlier run, until it is known what became of their pods.
     before: BTreeMap<String, PodStatus>,
     timers: Timers<Deadline>,
@@ -183,7 +186,7 @@ impl Agent {
             caught_up: false,
             has_left: false,
             shutdown_began: None,
-            stops_fenced_pods: false,
+            fenced_stop_began: None,
             before: BTreeMap::new(),
             timers: Timers::default(),
             decide_next: BTreeSet::new(),
@@ -411,6 +414,7 @@ impl Agent {
                 Deadline::List => self.list(),
                 Deadline::Silence => self.step_next.extend(self.pods.keys().cloned()),
                 Deadline::Shutdown => self.shut_down(),
+                Deadline::Thaw => tracing::debug!("the stop no longer waits for frozen pods"),
                 // Due work needs no extra trigger.
                 Deadline::Renewal => {}
                 Deadline::Move(slot) => drop(self.decide_next.insert(slot)),

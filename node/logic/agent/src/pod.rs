@@ -15,6 +15,7 @@ use super::Context;
 use super::container::{Container, MustEnd, Standing};
 use super::instance::Instance;
 use super::volumes::Volumes;
+use crate::fencing::Succession;
 
 mod deadline;
 mod ephemeral;
@@ -119,6 +120,7 @@ pub(super) struct Pod {
     is_halted: bool,
     /// Whether it was frozen at its last step.
     is_frozen: bool,
+    pub(super) succession: Succession,
     /// Whether it held its lease when that was last logged.
     logged_lease: Option<bool>,
     /// Whether its init containers had to run again, since its sandbox was replaced.
@@ -162,6 +164,7 @@ impl Pod {
             overdue: false,
             is_halted: false,
             is_frozen: false,
+            succession: Succession::Free,
             logged_lease: None,
             is_interrupted: false,
             disruption: None,

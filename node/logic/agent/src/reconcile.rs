@@ -11,6 +11,7 @@ use skein_model::slot::Value;
 use skein_model::status::{Bid, PodStatus};
 
 use super::admission::{self, AdmitResult, AdmittedPod};
+use super::fencing::Succession;
 use super::pod::{Admission, Pod};
 use super::verdict::{LocalPod, decide};
 use super::{Agent, Deadline, Output};
@@ -198,11 +199,11 @@ impl Agent {
         }
         let (awaited, devices) = (inputs.and_then(|inputs| inputs.awaited.clone()), self.devices_for(&pod));
         let lease_until = self.lease_of(now, &pod);
-        let has_running_predecessor = self.has_running_predecessor(&pod);
+        pod.succession = self.succession_of(&pod);
         let mut ctx = self.context(now);
         (ctx.sources, ctx.lease_until) = (sources, lease_until);
         (ctx.awaited, ctx.devices) = (awaited, devices);
-        ctx.has_running_predecessor = has_running_predecessor;
+        ctx.has_running_predecessor = pod.succession != Succession::Free;
         pod.enforce_lease(&mut ctx);
         pod.enforce_mounts(&mut ctx);
         if !pod.note_freezing(&mut ctx) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::fencing::THAW_TIMEOUT;
 use super::pod::Pod;
 use super::{Agent, Deadline};
 
@@ -15,12 +16,15 @@ impl Agent {
         let began = *self.shutdown_began.get_or_insert(self.now);
         let next = [began + REPLACED_WITHIN, began + SERVES_FOR].into_iter().find(|at| *at > self.now);
         next.into_iter().for_each(|at| self.timers.set(Deadline::Shutdown, at));
+        if began + THAW_TIMEOUT > self.now {
+            self.timers.set(Deadline::Thaw, began + THAW_TIMEOUT);
+        }
         self.step_next.extend(self.pods.keys().cloned());
     }
 
     pub(super) fn must_halt(&self, pod: &Pod) -> bool {
         let Some(began) = self.shutdown_began else {
-            return self.stops_fenced_pods && self.is_killed_without_daemon(pod);
+            return self.fenced_stop_began.is_some() && self.is_killed_without_daemon(pod);
         };
         let inputs = pod.identity.slot.as_ref().and_then(|slot| self.inputs.get(slot));
         let is_replaced =
@@ -33,8 +37,9 @@ impl Agent {
     /// Whether a shutdown has stopped all containers that can be stopped.
     #[must_use]
     pub fn has_shut_down(&self) -> bool {
-        let answers = self.capacity.as_ref().is_some_and(|capacity| capacity.ready);
+        let Some(began) = self.shutdown_began else { return false };
+        let is_engine_ready = self.capacity.as_ref().is_some_and(|capacity| capacity.ready);
         let has_halted = |pod: &Pod| (pod.is_halted() || pod.is_stopping()) && !pod.may_be_running();
-        self.shutdown_began.is_some() && (!answers || self.pods.values().all(has_halted))
+        !is_engine_ready || self.pods.values().all(|pod| has_halted(pod) || self.stays_frozen(pod, began))
     }
 }

@@ -30,7 +30,7 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use takeover::Majority;
+pub(crate) use takeover::{Majority, daemon_timeout};
 
 /// How long a whole node's copy must look unusable before it says so. The record can be ahead of what the node has observed.
 const RESIGN_AFTER: Duration = Duration::from_secs(3);

@@ -23,8 +23,8 @@
 //! 8. A node starts a slot's pod only after the slot's previous pod there has ended. Otherwise two databases would share one mount.
 //! 9. A replica takes over when the primary's daemon is missing and pings have stopped for the volume's failover timeout. While pings
 //!    arrive, it waits until that daemon has been missing or unhealthy for 15 s.
-//! 10. After more than 7 s without a majority, a replica waits 15 s more. Otherwise the first two nodes behind a rebooted switch would
-//!     depose the third.
+//! 10. After more than 7 s without a majority, a replica waits 15 s more, unless the primary's pings have returned meanwhile. Otherwise
+//!     the first two nodes behind a rebooted switch would depose the third.
 //! 11. A frozen pod neither bids for its slot nor is stopped for having lost it. Otherwise a stale pod would evict its successor, or a sound
 //!     pod would be stopped just before its thaw.
 //!

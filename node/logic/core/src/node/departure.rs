@@ -2,7 +2,8 @@
 //!
 //! 1. It first requests its removal from the voters, or a small cluster would lose its majority. After a timeout it goes on without that.
 //! 2. It never leaves other members without a hand-off, or writes that are on no other disk would be lost (invariant 27). A peer with the
-//!    same state must confirm that this is on its disk. Each local write restarts the hand-off.
+//!    same state must confirm that this is on its disk. The node requests a comparison, to which such a peer responds with its root. Each
+//!    local write restarts the hand-off.
 //! 3. That peer must still be a member, and the others must be able to fetch the data from it. They cannot if only this node knows of its
 //!    admission.
 //! 4. A pending recreation blocks the hand-off. It is not in the replicated state, and this node may be the only one able to perform it.

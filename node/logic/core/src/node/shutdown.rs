@@ -12,6 +12,8 @@
 //!    itself, or would go on by the witness anyway.
 //! 5. It waits for the unmount of each volume that it has a whole copy of, if the primary shuts down as well. Otherwise machines that go
 //!    down together would leave each other's copies behind.
+//! 6. Last, it stops receiving, and stays until the primaries have dropped its replicas. That decision may need its vote, and their pods
+//!    would be frozen without it.
 //!
 //! Nothing here is needed for safety. The daemon gives up waiting after a limit, and the rest is handled like a failure.
 
@@ -20,6 +22,7 @@ use skein_election as election;
 use skein_gossip::{NodeId, Now};
 use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
+use skein_model::volume_replicas::Record;
 
 use super::Node;
 
@@ -121,11 +124,22 @@ impl Node {
         records.all(|record| record.whole.contains(peer) || !record.whole.contains(&self.me))
     }
 
+    /// Whether another node's volume in use still depends on the replica here, and a majority could drop that replica (rule 6).
+    #[must_use]
+    pub fn has_required_replica(&self) -> bool {
+        let mut records = self.copied_volumes().filter_map(|volume| volume.record.as_ref());
+        let is_required = |record: &Record| {
+            let has_other_primary = record.primary != self.me && self.peers.alive.contains(&record.primary);
+            record.in_use && record.whole.contains(&self.me) && has_other_primary
+        };
+        self.election.is_quorum(self.peers.alive.iter().chain([&self.me])) && records.any(is_required)
+    }
+
     /// What a node that stops is still waiting for, in words for its log.
     #[must_use]
     pub fn stop_waits_for(&self) -> Option<&'static str> {
         let Stopping { with_machine, gives_up } = self.stopping.as_ref().filter(|_| !self.departure.has_left())?;
-        if *with_machine && (!self.agent.has_shut_down() || self.has_mounted_volume()) {
+        if *with_machine && (!self.agent.has_shut_down() || self.has_thawed_mount()) {
             return Some("its pods to stop");
         }
         if !*with_machine && self.is_ending_pods() {

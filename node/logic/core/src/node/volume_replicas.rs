@@ -214,7 +214,14 @@ impl Node {
         let usage = self.agent.claim_usage();
         // How a new mount is fenced is not known before the engine has responded.
         let most = if inventory.can_freeze.is_some() { Usage::Leased } else { Usage::Ending };
-        let usage_of = |key: &ObjectKey| usage.of(key).min(most);
+        // Some kernels grow a file system only while it is unmounted, so it is released between a pod and its replacement.
+        let must_grow = |key: &ObjectKey| {
+            let sizes = inventory.copies.get(key).zip(self.replicas.volumes.get(key));
+            sizes.is_some_and(|(observed, volume)| observed.bytes < volume.bytes)
+        };
+        let usage_of = |key: &ObjectKey| {
+            if must_grow(key) && usage.may_remount(key) { Usage::Unused } else { usage.of(key).min(most) }
+        };
         let concerns_me = |volume: &&Volume| match &volume.record {
             Some(record) if record.members.contains(&self.me) || record.abandoned.contains(&self.me) => true,
             None if volume.is_snapshot() => true,
@@ -309,6 +316,12 @@ impl Node {
     /// Whether a volume is mounted here.
     pub(super) fn has_mounted_volume(&self) -> bool {
         self.replicas.local.values().any(|local| local.is_mounted)
+    }
+
+    /// Whether a volume is mounted here whose pods can run, and so can end and release it.
+    pub(super) fn has_thawed_mount(&self) -> bool {
+        let is_frozen = |local: &Local| matches!(&local.fencing, Fencing::Replicas(fence) if fence.frozen.is_some());
+        self.replicas.local.values().any(|local| local.is_mounted && !is_frozen(local))
     }
 
     /// Whether a volume that this node no longer uses is still mounted, or still recorded as in use.

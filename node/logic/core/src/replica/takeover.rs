@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use skein_gossip::Instant;
 use skein_gossip::injected::{self, Bug};
-use skein_model::volume_replicas::{Pings, Record, Usage};
+use skein_model::volume_replicas::{Pings, Record, Usage, Volume};
 
 use super::promotion::{PrimaryState, TAKE_OVER_AFTER};
 use super::{Replica, ReplicaInputs};
@@ -19,58 +19,78 @@ const OUTAGE_AFTER: Duration = Duration::from_secs(7);
 /// How long the other nodes get to reconnect after an outage.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long a volume stays with a primary whose pods run without their daemon.
+pub(crate) fn daemon_timeout(volume: &Volume) -> Duration {
+    DAEMON_TIMEOUT.max(volume.failover)
+}
+
 /// Whether a node has a majority, and whether it has lately been without one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Majority {
-    /// It has had none since this time.
-    LostAt(Instant),
-    /// It has one, and may take volumes over from this time on.
-    SettledAt(Instant),
+pub(crate) struct Majority {
+    /// Since when it has had none.
+    lost_at: Option<Instant>,
+    /// When it regained one after the last outage.
+    outage_ended_at: Instant,
+    /// Until then, other nodes may still be reconnecting.
+    settled_at: Instant,
 }
 
 impl Default for Majority {
     fn default() -> Self {
-        Majority::LostAt(Instant::ZERO)
+        Majority { lost_at: Some(Instant::ZERO), ..Majority::SETTLED }
     }
 }
 
 impl Majority {
+    /// A majority that was never lost.
+    pub(super) const SETTLED: Self =
+        Majority { lost_at: None, outage_ended_at: Instant::ZERO, settled_at: Instant::ZERO };
+
     /// Records the current state. Returns whether it has changed.
     pub(crate) fn update(&mut self, now: Instant, is_quorate: bool) -> bool {
-        *self = match (*self, is_quorate) {
-            (Majority::LostAt(since), true) if now.since(since) > OUTAGE_AFTER => {
-                Majority::SettledAt(now + RECONNECT_TIMEOUT)
+        match (self.lost_at, is_quorate) {
+            (Some(lost_at), true) => {
+                let was_outage = now.since(lost_at) > OUTAGE_AFTER;
+                if was_outage {
+                    self.outage_ended_at = now;
+                }
+                // An election right after an outage is a part of that outage.
+                if was_outage || lost_at < self.settled_at {
+                    self.settled_at = now + RECONNECT_TIMEOUT;
+                }
+                self.lost_at = None;
             }
-            (Majority::LostAt(_), true) => Majority::SettledAt(now),
-            // An election right after an outage is a part of that outage.
-            (Majority::SettledAt(at), false) if at > now => Majority::LostAt(now - OUTAGE_AFTER),
-            (Majority::SettledAt(_), false) => Majority::LostAt(now),
+            (None, false) => self.lost_at = Some(now),
             _ => return false,
-        };
+        }
         true
     }
 }
 
 impl Replica {
     pub(super) fn fenced_primary_state(&mut self, inputs: &ReplicaInputs<'_>, record: &Record) -> PrimaryState {
-        let (now, failover) = (inputs.now, inputs.volume.failover);
-        let daemon_timeout = DAEMON_TIMEOUT.max(failover);
+        let (now, failover, majority) = (inputs.now, inputs.volume.failover, inputs.majority);
+        let daemon_timeout = daemon_timeout(inputs.volume);
         let is_stuck = self.has_primary_been_unfit(inputs, record, inputs.usage >= Usage::Wanted, daemon_timeout);
-        let Majority::SettledAt(settled_at) = inputs.majority else { return PrimaryState::default() };
-        if !injected::is(Bug::TakeoverRightAfterOutage) && !self.has_come(now, settled_at) {
+        if majority.lost_at.is_some() {
             return PrimaryState::default();
         }
+        let is_settled = injected::is(Bug::TakeoverRightAfterOutage) || self.has_come(now, majority.settled_at);
+        let is_stuck = is_stuck && is_settled;
         let Some(missing_since) = self.primary_missing_since else {
             return PrimaryState { is_stuck, ..PrimaryState::default() };
         };
         let is_silent = match inputs.observed.pings {
-            _ if injected::is(Bug::TakeoverIgnoresPings) => true,
+            _ if injected::is(Bug::TakeoverIgnoresPings) => is_settled,
             Pings::Arriving => false,
-            Pings::StoppedAt(last) => self.has_come(now, last + failover),
+            // A primary whose pings have arrived since the outage has reconnected, so this silence is a new failure.
+            Pings::StoppedAt(last) => {
+                (is_settled || last > majority.outage_ended_at) && self.has_come(now, last + failover)
+            }
         };
         PrimaryState {
             is_gone: is_silent && self.has_come(now, missing_since + TAKE_OVER_AFTER),
-            is_unreachable: is_silent || self.has_come(now, missing_since + daemon_timeout),
+            is_unreachable: is_silent || (is_settled && self.has_come(now, missing_since + daemon_timeout)),
             is_stuck,
         }
     }

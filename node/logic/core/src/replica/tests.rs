@@ -60,7 +60,7 @@ impl Scene {
             unfit: BTreeSet::new(),
             is_distrusted: false,
             has_replica_fencing: false,
-            majority: Majority::SettledAt(Instant::ZERO),
+            majority: Majority::SETTLED,
             now: Instant::from_millis(1000),
             rng: Rng::seed_from_u64(1),
         }

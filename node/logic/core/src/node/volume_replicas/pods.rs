@@ -8,14 +8,15 @@ use skein_model::objects::source::SourceData;
 use skein_model::objects::volume_claim::mount_folder;
 use skein_model::release::Feature;
 use skein_model::volume_replicas::fencing::{FencedMount, Fencing, ReplicaFence};
-use skein_model::volume_replicas::{Link, Serving};
+use skein_model::volume_replicas::{Link, Serving, Volume};
 
 use crate::node::Node;
+use crate::replica::daemon_timeout;
 
 impl Node {
     /// What pods here get of a replicated claim; `None` if it is not one.
     pub(in crate::node) fn copied_source(&self, claim: &ObjectKey) -> Option<SourceData> {
-        self.replicas.volumes.get(claim)?;
+        let volume = self.replicas.volumes.get(claim)?;
         let source = SourceData { is_copied: true, ..SourceData::default() };
         if let Some(local) = self.replicas.local.get(claim).filter(|local| local.is_mounted) {
             let folder = HostPath { path: mount_folder(claim, &self.config.cluster), kind: "Directory".to_owned() };
@@ -25,10 +26,22 @@ impl Node {
                 ..source
             });
         }
-        let name = claim.name();
-        let why =
-            format!("the volume of persistentvolumeclaim \"{name}\" is not mounted yet; see skein why pvc/{name}");
-        Some(SourceData { unmounted: Some(why), fencing: self.fencing_of(claim, None), ..source })
+        let unmounted = Some(self.describe_wait(volume));
+        Some(SourceData { unmounted, fencing: self.fencing_of(claim, None), ..source })
+    }
+
+    fn describe_wait(&self, volume: &Volume) -> String {
+        let name = volume.key.name();
+        let state = match &volume.record {
+            Some(record) if record.in_use && record.is_replica_fenced && record.primary != self.me => format!(
+                "is in use on {}; it fails over after {} s of silence from that node, or {} s if only its daemon is down",
+                self.projection.node_name(&record.primary),
+                volume.failover.as_secs(),
+                daemon_timeout(volume).as_secs()
+            ),
+            _ => "is not mounted yet".to_owned(),
+        };
+        format!("the volume of persistentvolumeclaim \"{name}\" {state}; see skein why pvc/{name}")
     }
 
     /// How the pods of a claim are fenced. `mounted` is its service, if it is mounted here.
