@@ -27,6 +27,7 @@ pub mod manifests;
 pub mod measure;
 pub mod netns;
 pub mod pod_network;
+pub mod postgres;
 pub mod process;
 pub mod registry;
 pub mod requests;

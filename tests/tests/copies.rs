@@ -2,8 +2,8 @@
 //! docs/data/replicated-volumes.md says; `reboots` shuts two machines down in every order; `overload` starves three of them.
 //! In `half_dead` one part of a machine fails, in `damage` its disk lies, and in `pressure` a pod fills it. `checksums` upgrades a volume.
 //! In `directory` a user moves and overwrites a node's files, and in `unflushed` a program never flushes. In `restarts` a daemon
-//! is slow to start. `two_machines` loses one of two, with a witness and without. In `freezing` the switch reboots.
-//! `twin` compares a healthy host with plain Docker while the machines around it fail.
+//! is slow to start. `two_machines` loses one of two, with a witness and without. In `freezing` the network fails, and in
+//! `frozen_pod` users act meanwhile. `twin` compares a healthy host with plain Docker while the machines around it fail.
 
 use std::cell::RefCell;
 
@@ -22,7 +22,8 @@ mod clients;
 mod damage;
 mod databases;
 mod directory;
-mod freezing;
+pub(crate) mod freezing;
+mod frozen_pod;
 mod half_dead;
 mod overload;
 mod pressure;
@@ -39,6 +40,20 @@ type Step = fn(&mut Cluster) -> Outcome<String>;
 fn databases_lose_no_commit_and_never_have_two_writers() -> Outcome<()> {
     let cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
     run("copies under load", cluster, &databases::STEPS, &clients::DATABASES)
+}
+
+#[test]
+#[ignore = "twenty partitions take ten minutes; tests/long runs it"]
+fn short_outages_move_nothing_and_long_ones_lose_nothing() -> Outcome<()> {
+    let cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
+    run("outages", cluster, &freezing::SERIES, &clients::DATABASES)
+}
+
+#[test]
+#[ignore = "takes two minutes; tests/long runs it"]
+fn a_frozen_pod_is_probed_backed_up_deleted_and_shut_down() -> Outcome<()> {
+    let cluster = Cluster::form(Lab::build(1, 2)?, 3)?;
+    run("frozen pod", cluster, &frozen_pod::STEPS, &[frozen_pod::CLAIM])
 }
 
 #[test]

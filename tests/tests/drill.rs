@@ -12,6 +12,8 @@ use skein_tests::lab::Lab;
 use skein_tests::manifests::{core, web};
 use skein_tests::wait::{eventually, settles};
 
+use crate::copies::freezing::is_container_frozen;
+
 const NAMESPACE: &str = "default";
 const MEMBERS: [usize; 3] = [1, 2, 3];
 /// The host on which the pods start.
@@ -86,6 +88,13 @@ fn skein(cluster: &mut Cluster, arguments: &[&str]) -> Outcome<String> {
     cluster.daemon(1).start().skein_output(arguments)
 }
 
+/// Checks how many containers of a workload run and are not frozen.
+fn serves_with(cluster: &Cluster, hosts: &[usize], name: &str, expected: usize) -> Outcome<()> {
+    let running = cluster.running(hosts, NAMESPACE, name)?;
+    let count = running.iter().filter(|(_, container)| !is_container_frozen(container)).count();
+    ensure(count == expected, || format!("{count} containers of {name} serve, not {expected}"))
+}
+
 /// Switches the last of `hosts` off, and waits until the others run exactly the pods that were predicted. Returns the forecast.
 fn compare(cluster: &mut Cluster, hosts: &[usize], names: &[String]) -> Outcome<Value> {
     let (victim, others) = hosts.split_last().ok_or_else(|| Failure::new("there are no hosts"))?;
@@ -98,7 +107,7 @@ fn compare(cluster: &mut Cluster, hosts: &[usize], names: &[String]) -> Outcome<
         expected.push((name, stop.and_then(|stop| stop["remaining"].as_u64()).map_or(Ok(now), usize::try_from)?));
     }
     cluster.power_off(*victim)?;
-    let look = || expected.iter().try_for_each(|(name, count)| cluster.exactly(*count, others, NAMESPACE, name));
+    let look = || expected.iter().try_for_each(|(name, count)| serves_with(cluster, others, name, *count));
     settles(&format!("what was predicted, {forecast}"), PATIENCE, STEADY, look)?;
     Ok(forecast)
 }

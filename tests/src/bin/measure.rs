@@ -94,7 +94,7 @@ enum Verb {
         #[arg(long, value_name = "PATH", value_parser = program)]
         baseline: Option<PathBuf>,
     },
-    /// IO, SQLite and PostgreSQL on replicated volumes beside `local` and a plain folder; their idle cost; a takeover
+    /// IO, SQLite and PostgreSQL on replicated volumes beside `local` and a plain folder, and their idle cost
     Volumes {
         /// How many times each side runs
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=50))]
@@ -105,6 +105,9 @@ enum Verb {
         /// Another skein to compare with, built alike [default: this one, without checksums]
         #[arg(long, value_name = "PATH")]
         beside: Option<PathBuf>,
+        /// Only compare PostgreSQL and the idle cost with that skein
+        #[arg(long, requires = "beside")]
+        short: bool,
     },
     /// The time from a power cut to the first commit on another replica, for five set-ups
     Failover {
@@ -180,7 +183,11 @@ fn measure(args: Args) -> Outcome<()> {
             print(&idle::run(&idle::Plan { nodes, pods, seconds })?);
             Ok(())
         }
-        Verb::Volumes { rounds, seconds, beside } => {
+        Verb::Volumes { rounds, seconds, beside: Some(other), short: true } => {
+            print(&volumes::compare_postgres(rounds.into(), seconds, &other)?);
+            Ok(())
+        }
+        Verb::Volumes { rounds, seconds, beside, .. } => {
             print(&volumes::run(rounds.into(), seconds, beside.as_deref())?);
             Ok(())
         }

@@ -18,6 +18,7 @@ use crate::daemon::{self, Start};
 use crate::failure::{Outcome, ensure};
 use crate::image::services;
 use crate::lab::Lab;
+use crate::postgres;
 use crate::steps::say;
 use crate::wait::eventually;
 use crate::witness::{SOUND, Witness, await_pair};
@@ -30,11 +31,10 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A new cluster takes no volume over in its first 15 s.
 const CALM: Duration = Duration::from_secs(16);
 
+/// After a commit it responds as PostgreSQL does.
 const WEB_SERVER: &str = r#"mkdir -p /site/cgi-bin; cd /site
 printf '#!/bin/sh\necho row >>/data/rows && sync /data/rows && printf "\\r\\nINSERT 0 1"\n' >cgi-bin/commit; chmod +x cgi-bin/commit
 exec httpd -f -p 5432"#;
-/// What both kinds of server respond with after a commit.
-const COMMITTED: &str = "INSERT 0 1";
 
 /// One row of the table.
 #[derive(Clone, Copy)]
@@ -160,26 +160,12 @@ fn await_commits(cluster: &Cluster, case: Case, through: usize) -> Outcome<()> {
 fn commit(mut stream: TcpStream, case: Case) -> Outcome<()> {
     stream.set_read_timeout(Some(COMMIT_TIMEOUT))?;
     stream.write_all(&if case.volumes == 1 {
-        postgres_insert()
+        [postgres::startup(), postgres::last_query("insert into commits values (1)")].concat()
     } else {
         b"GET /cgi-bin/commit HTTP/1.0\r\n\r\n".to_vec()
     })?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response)?;
     let response = String::from_utf8_lossy(&response);
-    ensure(response.contains(COMMITTED), || response.to_string())
-}
-
-/// A whole session in PostgreSQL's protocol: the startup, one query, and the end. The server asks for no password.
-fn postgres_insert() -> Vec<u8> {
-    let message = |kind: &[u8], body: &[u8]| {
-        let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
-        [kind, &length.to_be_bytes(), body].concat()
-    };
-    [
-        message(b"", b"\0\x03\0\0user\0postgres\0\0"),
-        message(b"Q", b"insert into commits values (1)\0"),
-        message(b"X", b""),
-    ]
-    .concat()
+    ensure(response.contains(postgres::INSERTED), || response.to_string())
 }

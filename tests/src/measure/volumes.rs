@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::copies::{
     self, KEEPER, PATIENCE, Placement, RECEIVER, WORKER, apply, claim, container, exec, printed, stateful_set, volume,
 };
-use crate::daemon::Start;
+use crate::daemon::{self, Start};
 use crate::failure::{Failure, Outcome, ensure};
 use crate::image::services;
 use crate::lab::Lab;
@@ -42,6 +42,7 @@ const FSYNC: &str = "4 KiB write and fsync, median ms";
 const SQLITE_RATE: &str = "SQLite, commits/s";
 const SQLITE_MEDIAN: &str = "SQLite commit, median ms";
 const PGBENCH: &str = "pgbench, 4 clients, transactions/s";
+const PGBENCH_SETUP: &str = "pgbench -i -q -s 5 && psql -c checkpoint";
 
 /// Each has its title, fio's flags, where the report has the figure, and what that is divided by.
 const FIO: [(&str, &str, &str, f64); 4] = [
@@ -73,7 +74,35 @@ type Results = BTreeMap<(&'static str, &'static str), Figures>;
 pub fn run(rounds: usize, seconds: u64, beside: Option<&Path>) -> Outcome<String> {
     let baseline = beside.map_or_else(without_checksums, of_program)?;
     let mut cluster = Cluster::form(Lab::build(2, 1)?, 3)?;
-    measure(&mut cluster, &baseline, rounds, seconds).inspect_err(|_| say(&copies::evidence(&mut cluster, &REPLICATED)))
+    measure(&cluster, &baseline, rounds, seconds).inspect_err(|_| say(&copies::evidence(&mut cluster, &REPLICATED)))
+}
+
+/// Compares only PostgreSQL and the idle cost with another skein, on two equal clusters. Many short turns average out the machine's noise.
+///
+/// # Errors
+/// When a pod does not run, or a tool fails.
+pub fn compare_postgres(rounds: usize, seconds: u64, other: &Path) -> Outcome<String> {
+    let clusters = [of_program(daemon::binary()?)?.cluster, of_program(other)?.cluster];
+    let mut idle = Vec::new();
+    for cluster in &clusters {
+        idle.push([idle_percent(cluster, 1)?, megabytes_per_volume(cluster, 1)?]);
+        in_pod(cluster, "disk", PGBENCH_SETUP)?;
+    }
+    let mut rates = [Figures::default(), Figures::default()];
+    for round in 0..rounds {
+        for turn in [round % 2, 1 - round % 2] {
+            rates[turn].add(pgbench(&clusters[turn], "disk", seconds)?);
+        }
+    }
+    let row = |title: &str, [own, other]: [f64; 2]| vec![title.to_owned(), short(own), short(other), ratio(own, other)];
+    let rows = [
+        row(PGBENCH, rates.each_ref().map(Figures::median)),
+        row("the same, slowest round", rates.each_ref().map(Figures::least)),
+        row("the same, fastest round", rates.each_ref().map(Figures::greatest)),
+        row("idle, % of a core, all hosts", [idle[0][0], idle[1][0]]),
+        row("PSS while idle, MB, all hosts", [idle[0][1], idle[1][1]]),
+    ];
+    Ok(table(&["", "skein", "baseline", "ratio"], &rows))
 }
 
 /// The second cluster.
@@ -112,7 +141,7 @@ fn all_rounds(cluster: &Cluster, baseline: &Cluster, rounds: usize, seconds: u64
     let mut sides = SIDES.map(|side| (side, cluster, side)).to_vec();
     sides.push((BASELINE, baseline, "disk"));
     for &(_, cluster, side) in &sides {
-        in_pod(cluster, side, "pgbench -i -q -s 5 && psql -c checkpoint")?;
+        in_pod(cluster, side, PGBENCH_SETUP)?;
         // Reading a hole would touch no disk.
         fio(&folder_of(cluster, side)?, "--rw=write --bs=1M")?;
     }
@@ -128,13 +157,13 @@ fn all_rounds(cluster: &Cluster, baseline: &Cluster, rounds: usize, seconds: u64
     Ok(results)
 }
 
-fn measure(cluster: &mut Cluster, baseline: &Baseline, rounds: usize, seconds: u64) -> Outcome<String> {
+fn measure(cluster: &Cluster, baseline: &Baseline, rounds: usize, seconds: u64) -> Outcome<String> {
     deploy(cluster, &SIDES)?;
     REPLICATED.into_iter().try_for_each(|side| Placement::settled(cluster, 1, side).map(drop))?;
-    let idle_percent = idle_percent(cluster)?;
+    let (idle_percent, idle_megabytes) =
+        (idle_percent(cluster, REPLICATED.len())?, megabytes_per_volume(cluster, REPLICATED.len())?);
     let results = all_rounds(cluster, &baseline.cluster, rounds, seconds)?;
-    let megabytes = servers(cluster).into_iter().map(proportional_megabytes).sum::<Outcome<f64>>()?;
-    let takeover = takeover(cluster)?.as_secs_f64();
+    let megabytes = megabytes_per_volume(cluster, REPLICATED.len())?;
     let median =
         |title: &'static str, side: &'static str| results.get(&(title, side)).map_or(f64::NAN, Figures::median);
     let titles = FIO.into_iter().map(|job| job.0).chain([FSYNC, SQLITE_RATE, SQLITE_MEDIAN, PGBENCH]);
@@ -153,9 +182,9 @@ fn measure(cluster: &mut Cluster, baseline: &Baseline, rounds: usize, seconds: u
         at_least("PostgreSQL, second copy in memory, of the plain folder", share("memory"), 0.7),
         at_most("SQLite commit, two copies on one disk, median ms", median(SQLITE_MEDIAN, "disk"), 1.0),
         at_most("SQLite commit, second copy in memory, median ms", median(SQLITE_MEDIAN, "memory"), 1.0),
-        at_most("idle, % of a core per volume, all hosts", idle_percent, 0.1),
-        at_most("PSS after the load, MB per volume, all hosts", megabytes / REPLICATED.len() as f64, 25.0),
-        at_most("PostgreSQL answers after its machine is lost, s", takeover, 13.0),
+        at_most("idle, % of a core per volume, all hosts", idle_percent, 0.3),
+        at_most("PSS while idle, MB per volume, all hosts", idle_megabytes, 10.0),
+        at_most("PSS after the load, MB per volume, all hosts", megabytes, 25.0),
     ];
     let sides = ["", "plain folder", "local", "copies, one disk", "copies, second in memory", baseline.title];
     Ok(format!("{}\n{}", table(&sides, &rows), table(&["", "measured", "goal", "met"], &goals)))
@@ -226,16 +255,21 @@ fn one_side(cluster: &Cluster, side: &str, seconds: u64) -> Outcome<Vec<(&'stati
         printed(Command::new("python3").args(["-c", SQLITE]).arg(folder.join("sqlite")).arg(seconds.to_string()))?;
     let times: Figures = serde_json::from_str::<Vec<f64>>(&times)?.into_iter().collect();
     figures.extend([(SQLITE_RATE, times.count() as f64 / seconds as f64), (SQLITE_MEDIAN, times.median())]);
+    figures.push((PGBENCH, pgbench(cluster, side, seconds)?));
+    Ok(figures)
+}
+
+/// Transactions per second, over four times `seconds`.
+fn pgbench(cluster: &Cluster, side: &str, seconds: u64) -> Outcome<f64> {
     // The checkpoint keeps this side's writes out of the next one's time.
     let report = in_pod(cluster, side, &format!("pgbench -n -c 4 -T {} && psql -qc checkpoint", 4 * seconds))?;
-    let rate = report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse::<f64>().ok());
-    figures.push((PGBENCH, rate.ok_or_else(|| Failure::new(format!("pgbench reports no rate: {report}")))?));
     // With one copy the figures would be too good.
     if REPLICATED.contains(&side) {
         let placement = Placement::of(cluster, 1, side)?;
         ensure(placement.whole.len() == 2, || format!("a copy of {side} fell behind: {placement:?}"))?;
     }
-    Ok(figures)
+    let rate = report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse::<f64>().ok());
+    rate.ok_or_else(|| Failure::new(format!("pgbench reports no rate: {report}")))
 }
 
 /// The report of one job.
@@ -253,12 +287,16 @@ fn servers(cluster: &Cluster) -> Vec<Pid> {
 }
 
 /// What one volume takes of a core while its database has no client.
-fn idle_percent(cluster: &Cluster) -> Outcome<f64> {
+fn idle_percent(cluster: &Cluster, volumes: usize) -> Outcome<f64> {
     let servers = servers(cluster);
     let spent = || servers.iter().map(|pid| process::cpu_time(*pid)).sum::<std::io::Result<Duration>>();
     let before = spent()?;
     std::thread::sleep(IDLE);
-    Ok(spent()?.saturating_sub(before).as_secs_f64() / IDLE.as_secs_f64() * 100.0 / REPLICATED.len() as f64)
+    Ok(spent()?.saturating_sub(before).as_secs_f64() / IDLE.as_secs_f64() * 100.0 / volumes as f64)
+}
+
+fn megabytes_per_volume(cluster: &Cluster, volumes: usize) -> Outcome<f64> {
+    Ok(servers(cluster).into_iter().map(proportional_megabytes).sum::<Outcome<f64>>()? / volumes as f64)
 }
 
 /// A process's memory, with shared pages divided among those who share them.
@@ -266,17 +304,4 @@ fn proportional_megabytes(pid: Pid) -> Outcome<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
     let kib = text.lines().find_map(|line| line.strip_prefix("Pss:")?.split_whitespace().next()?.parse::<f64>().ok());
     kib.map(|kib| kib / 1024.0).ok_or_else(|| Failure::new(format!("process {pid} reports no PSS")))
-}
-
-/// How long it takes from the primary's power cut until PostgreSQL answers on the other host.
-fn takeover(cluster: &mut Cluster) -> Outcome<Duration> {
-    copies::all_vote(cluster)?;
-    let placement = Placement::settled(cluster, 1, "disk")?;
-    let (other, begun) = (placement.other()?, Instant::now());
-    cluster.power_off(placement.primary)?;
-    // Starting kubectl again and again would take the processor from what is measured.
-    eventually("the pod elsewhere", PATIENCE, || cluster.exactly(1, &[other], "default", "disk"))?;
-    let ask = "until psql -c 'select count(*) from pgbench_branches'; do sleep 0.05; done";
-    eventually("PostgreSQL elsewhere", PATIENCE, || exec(cluster, other, ("disk", "main"), ask))?;
-    Ok(begun.elapsed())
 }

@@ -148,26 +148,36 @@ fn fault_count() -> usize {
 }
 
 fn faults(cluster: &mut Cluster) -> Outcome<String> {
-    // These only name the sockets, so they serve for an engine that was started again too.
-    let engines: Vec<Engine> = cluster.lab().hosts().iter().filter_map(|host| Engine::find(&host.directory)).collect();
-    ensure(engines.len() == ALL.len(), || "an engine was not found".to_owned())?;
-    let is_over = AtomicBool::new(false);
-    let (looks, times) = std::thread::scope(|scope| {
-        let watcher = scope.spawn(|| watch(&engines, &is_over));
-        let times = all_faults(cluster);
-        is_over.store(true, Ordering::Relaxed);
-        (watcher.join().unwrap_or_else(|_| Err(Failure::new("the watcher panicked"))), times)
-    });
-    let looks = looks?;
-    for (fault, times) in times? {
+    let (times, looks) = with_one_writer(cluster, all_faults)?;
+    for (fault, times) in times {
         let (name, count, (median, worst)) = (fault.name(), times.len(), median_and_worst(times));
         say(&format!("   {name}, {count} times: PostgreSQL committed after {median:.1} s, at worst {worst:.1} s"));
     }
     Ok(format!("{} faults, {looks} looks at the engines", fault_count()))
 }
 
+/// Runs `work`, and checks meanwhile that the pod never executes on two members. Also returns the number of those checks.
+pub(super) fn with_one_writer<T>(
+    cluster: &mut Cluster,
+    work: impl FnOnce(&mut Cluster) -> Outcome<T>,
+) -> Outcome<(T, usize)> {
+    // These only name the sockets, so they serve for an engine that was started again too.
+    let find = |number: usize| Engine::find(&cluster.lab().host(number).directory);
+    let engines: Option<Vec<Engine>> = cluster.members().into_iter().map(find).collect();
+    let engines = engines.ok_or_else(|| Failure::new("an engine was not found"))?;
+    let is_over = AtomicBool::new(false);
+    let (looks, result) = std::thread::scope(|scope| {
+        let watcher = scope.spawn(|| watch(&engines, &is_over));
+        let result = work(cluster);
+        is_over.store(true, Ordering::Relaxed);
+        (watcher.join().unwrap_or_else(|_| Err(Failure::new("the watcher panicked"))), result)
+    });
+    let looks = looks?;
+    Ok((result?, looks))
+}
+
 /// How often it looked.
-pub(super) fn watch(engines: &[Engine], is_over: &AtomicBool) -> Outcome<usize> {
+fn watch(engines: &[Engine], is_over: &AtomicBool) -> Outcome<usize> {
     let mut looks = 0;
     while !is_over.load(Ordering::Relaxed) {
         let begun = Instant::now();

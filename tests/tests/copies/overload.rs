@@ -1,12 +1,16 @@
-//! The pod of `clients` beside pods that keep all processors and the disk of the daemons busy.
+//! The pod of `clients` beside pods that keep all processors and the disk of the daemons busy, and on saturated links.
 
-use std::time::Duration;
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use skein_tests::cluster::Cluster;
 use skein_tests::copies::{PATIENCE, all_vote, apply, container, stateful_set};
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image::services;
+use skein_tests::manifests::core;
+use skein_tests::registry::limit;
 use skein_tests::steps::rounds;
 use skein_tests::wait::eventually;
 
@@ -18,6 +22,9 @@ const BUSY_PER_CORE: usize = 40;
 /// Twice as long as a lease; with several rounds three minutes.
 const SHORT: Duration = Duration::from_secs(20);
 const LONG: Duration = Duration::from_secs(180);
+const LINK_MEGABITS: u32 = 20;
+/// How many bulk transfers each host sends at once.
+const TRANSFERS: usize = 4;
 
 /// Spins in `$COUNT` processes and rewrites a file, while the file `busy` exists.
 const LOAD: &str = r#"
@@ -30,8 +37,11 @@ kill $pids
 while :; do sleep 1 & wait $!; done
 "#;
 
-pub(super) const STEPS: [(&str, Step); 2] =
-    [("databases and idle pods run", deploy), ("under load no leader, lease or pod is lost", load)];
+pub(super) const STEPS: [(&str, Step); 3] = [
+    ("databases and idle pods run", deploy),
+    ("with busy processors and disks no leader is lost, and no pod is frozen", |cluster| undisturbed_by(cluster, spin)),
+    ("nor with saturated links", |cluster| undisturbed_by(cluster, saturate_links)),
+];
 
 fn deploy(cluster: &mut Cluster) -> Outcome<String> {
     services::give(cluster.lab(), &ALL)?;
@@ -50,17 +60,65 @@ fn deploy(cluster: &mut Cluster) -> Outcome<String> {
     Ok(format!("the databases are on h{}", flowing(cluster)?))
 }
 
-fn load(cluster: &mut Cluster) -> Outcome<String> {
-    let containers =
-        || Ok::<_, Failure>([cluster.identities(&ALL, "default", "db")?, cluster.identities(&ALL, "default", "busy")?]);
-    let (before, logged) = (containers()?, ALL.map(|number| log_of(cluster, number).len()));
+fn duration() -> Duration {
+    if rounds() > 1 { LONG } else { SHORT }
+}
+
+fn spin(cluster: &Cluster) -> Outcome<String> {
     let folder = cluster.lab().directory().join("load");
     std::fs::write(folder.join("busy"), "")?;
     let has_begun = |n: usize| folder.join(format!("began-busy-{n}")).exists();
     eventually("the load", PATIENCE, || ensure((0..ALL.len()).all(has_begun), || "not all pods spin".to_owned()))?;
-    std::thread::sleep(if rounds() > 1 { LONG } else { SHORT });
+    std::thread::sleep(duration());
     let load = std::fs::read_to_string("/proc/loadavg")?;
     std::fs::remove_file(folder.join("busy"))?;
+    Ok(format!("a load of {}", load.split(' ').next().unwrap_or("?")))
+}
+
+/// Each host sends to the next as fast as its link allows.
+fn saturate_links(cluster: &Cluster) -> Outcome<String> {
+    let mut transfers = Vec::new();
+    for number in ALL {
+        let (from, to) = (cluster.lab().host(number), cluster.lab().host(number % ALL.len() + 1));
+        limit(from, LINK_MEGABITS)?;
+        let listener = to.netns.inside(|| TcpListener::bind(SocketAddr::new(to.address(), 0)))??;
+        for _ in 0..TRANSFERS {
+            let sender = from.netns.connect(listener.local_addr()?, PATIENCE)?;
+            let (mut receiver, _) = listener.accept()?;
+            std::thread::spawn(move || send_for(sender, duration()));
+            transfers.push(std::thread::spawn(move || io::copy(&mut receiver, &mut io::sink())));
+        }
+    }
+    let mut bytes = 0;
+    for transfer in transfers {
+        bytes += transfer.join().map_err(|_| Failure::new("a transfer panicked"))??;
+    }
+    let megabits = bytes * 8 / 1_000_000 / duration().as_secs() / ALL.len() as u64;
+    ensure(megabits >= u64::from(LINK_MEGABITS / 2), || format!("the links carried only {megabits} Mbit/s"))?;
+    Ok(format!("{megabits} of {LINK_MEGABITS} Mbit/s"))
+}
+
+fn send_for(mut stream: TcpStream, duration: Duration) -> io::Result<()> {
+    let (begun, block) = (Instant::now(), vec![0; 1 << 16]);
+    while begun.elapsed() < duration {
+        stream.write_all(&block)?;
+    }
+    Ok(())
+}
+
+/// How often a pod was frozen so far.
+fn freezes(cluster: &Cluster) -> Outcome<u64> {
+    let events = cluster.api(1).get(&core("default", "events"))?;
+    let frozen = events["items"].as_array().into_iter().flatten().filter(|event| event["reason"] == "Frozen");
+    Ok(frozen.map(|event| event["count"].as_u64().unwrap_or(1)).sum())
+}
+
+fn undisturbed_by(cluster: &mut Cluster, load: fn(&Cluster) -> Outcome<String>) -> Outcome<String> {
+    let containers =
+        || Ok::<_, Failure>([cluster.identities(&ALL, "default", "db")?, cluster.identities(&ALL, "default", "busy")?]);
+    let (before, logged) = (containers()?, ALL.map(|number| log_of(cluster, number).len()));
+    let freezes_before = freezes(cluster)?;
+    let load = load(cluster)?;
     let commits = verify(cluster, flowing(cluster)?)?;
     // The test is over before the first regular rotation.
     for (number, from) in ALL.into_iter().zip(logged) {
@@ -70,5 +128,6 @@ fn load(cluster: &mut Cluster) -> Outcome<String> {
     }
     let after = containers()?;
     ensure(before == after, || format!("containers were replaced: {before:?}, then {after:?}"))?;
-    Ok(format!("a load of {}; {commits} commits", load.split(' ').next().unwrap_or("?")))
+    ensure(freezes(cluster)? == freezes_before, || "a pod was frozen".to_owned())?;
+    Ok(format!("{load}; {commits} commits"))
 }

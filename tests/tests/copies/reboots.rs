@@ -54,7 +54,7 @@ pub(super) fn steady(cluster: &Cluster) -> Outcome<usize> {
 }
 
 /// Shuts hosts down together. Their daemons must end by themselves, and leave nothing for the init system to wait for.
-fn shut_down(cluster: &mut Cluster, numbers: &[usize]) -> Outcome<()> {
+pub(super) fn shut_down(cluster: &mut Cluster, numbers: &[usize]) -> Outcome<()> {
     numbers.iter().for_each(|number| cluster.daemon(*number).announce_shutdown());
     for number in numbers {
         let ends = || ensure(!cluster.daemon(*number).is_running(), || "it runs".to_owned());

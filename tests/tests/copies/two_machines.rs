@@ -1,13 +1,11 @@
 //! The pod of `clients` on two hosts, with the deciding vote and with a witness on a third (docs/operate/two-machines.md).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use skein_tests::cluster::Cluster;
 use skein_tests::copies::PATIENCE;
-use skein_tests::engine::Engine;
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image::services;
 use skein_tests::registry::shell;
@@ -16,7 +14,7 @@ use skein_tests::wait::{eventually, median_and_worst};
 use skein_tests::witness::{CARELESS, SLEEPY, SOUND, Witness, await_pair, deciding, variables};
 
 use super::clients::{self, flowing, verify};
-use super::databases::watch;
+use super::databases::with_one_writer;
 use super::reboots::{BOTH, OUTLASTS_LEASES, steady};
 use super::status;
 
@@ -41,9 +39,10 @@ pub(super) const STEPS: [(&str, Step); 10] = [
     ("[long] the witness is unset, and the vote follows a drain", unset),
 ];
 
-pub(super) const SERIES: [(&str, Step); 4] = [
+pub(super) const SERIES: [(&str, Step); 5] = [
     ("PostgreSQL and SQLite commit on two copies", deploy),
     ("a witness is set", set),
+    ("a reboot of the switch only freezes them", |cluster, _| super::freezing::switch_reboot(cluster)),
     ("commits resume after each power cut and each cut of one or two links", series),
     ("all power is cut, and only one machine starts", only_one_starts),
 ];
@@ -328,18 +327,7 @@ fn unset(cluster: &mut Cluster, _: &Witness) -> Outcome<String> {
 }
 
 fn series(cluster: &mut Cluster, _: &Witness) -> Outcome<String> {
-    // These only name the sockets, so they serve for an engine that was started again too.
-    let engines = Vec::from_iter(BOTH.iter().filter_map(|number| Engine::find(&cluster.lab().host(*number).directory)));
-    ensure(engines.len() == BOTH.len(), || "an engine was not found".to_owned())?;
-    let is_over = AtomicBool::new(false);
-    let (looks, pauses) = std::thread::scope(|scope| {
-        let watcher = scope.spawn(|| watch(&engines, &is_over));
-        let pauses = all_faults(cluster);
-        is_over.store(true, Ordering::Relaxed);
-        (watcher.join().unwrap_or_else(|_| Err(Failure::new("the watcher panicked"))), pauses)
-    });
-    let looks = looks?;
-    let pauses = pauses?;
+    let (pauses, looks) = with_one_writer(cluster, all_faults)?;
     for (fault, all) in &pauses {
         let (median, worst) = median_and_worst(all.clone());
         say(&format!("   {fault:?}, {} times: no commit for {median:.1} s, at worst {worst:.1} s", all.len()));
