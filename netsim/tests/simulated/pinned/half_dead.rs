@@ -35,6 +35,25 @@ fn a_database_commits_within_a_minute_whichever_part_fails_and_peers_know_the_ca
 }
 
 #[test]
+fn a_node_whose_disk_was_repaired_takes_the_database_from_one_whose_disk_hangs() {
+    let (mut script, database) = database(2);
+    let (first, second) = (database.primary, database.others[0]);
+    for host in [first, second] {
+        script.world.break_part(host, (Part::VolumeDisk, Failure::Refusing));
+    }
+    script.pass(30_000);
+    script.world.repair(second);
+    script.until("it commits on the second", 60_000, |world| database.committer(world) == Some(second));
+    script.world.repair(first);
+    script.pass(40_000);
+    let report = Fitness::of(script.node(second).store(), &script.node(first).me());
+    assert!(report.has_failed(&database.volume) && report.faults.is_empty(), "{report:?}");
+    script.world.break_part(second, (Part::VolumeDisk, Failure::Hung));
+    script.pass(5_000);
+    script.until("it commits again", HANDOVER_US / 1000, |world| database.committer(world).is_some());
+}
+
+#[test]
 fn a_leader_whose_only_disk_fails_makes_way_and_the_database_goes_on() {
     for failure in [Failure::Hung, Failure::Refusing] {
         for is_primary in [true, false] {

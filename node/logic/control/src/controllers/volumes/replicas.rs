@@ -182,12 +182,15 @@ impl<'v> Volumes<'v> {
     /// The nodes to which all pods of a volume can move from an unfit one.
     fn successors(&self, volume: &Volume) -> BTreeSet<NodeId> {
         let (view, users) = (self.view, self.users_of(&volume.key.name_key()));
+        // Past failures only keep pods from circling between nodes that look healthy. A node with a fault is the worse choice.
+        let mut left_nodes = users.iter().filter_map(|user| view.nodes.get(&user.leaving?.node));
+        let leaves_fault = left_nodes.any(|node| node.fitness.failures().next().is_some());
         let can_take = |node: &&NodeView| {
             let can_follow = |user: &User<'_>| {
                 self.can_run(user, node)
                     && user.leaving.is_none_or(|pod| unfit::can_succeed(view, pod, user.needs, node))
             };
-            !node.fitness.has_failed(&volume.key) && users.iter().all(can_follow)
+            (leaves_fault || !node.fitness.has_failed(&volume.key)) && users.iter().all(can_follow)
         };
         // An error says that no node can make its first copy.
         let nodes = volume
