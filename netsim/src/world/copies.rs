@@ -230,7 +230,9 @@ impl World {
             link @ Link::Copying(_)
                 if own.is_rotten && copy.state == CopyState::Partial && !injected::is(Bug::RotIsSent) =>
             {
-                link
+                // As in the real worker, a flush that waits too long makes a required copy stall.
+                let is_overdue = worker.flush.is_some_and(|(since_us, _)| self.now_us - since_us > STALL_US);
+                if is_overdue && worker.service.required.contains_key(node) { Link::Stalling } else { link }
             }
             Link::Copying(_) | Link::Synced(_) => {
                 let is_new = copy.state == CopyState::Partial;
