@@ -61,7 +61,9 @@ impl Replica {
             let goes_on = injected::is(Bug::StaleCopyGoesOn) && record.whole.is_disjoint(inputs.alive);
             return (is_accepted || goes_on).then(|| (promotion.forked(), "the user accepted a stale replica"));
         }
-        if inputs.is_primary_restarting && record.in_use && record.primary != me {
+        // A primary that has given up its replica serves nothing, whatever it has announced.
+        let may_serve = record.in_use && record.whole.contains(&record.primary);
+        if inputs.is_primary_restarting && may_serve && record.primary != me {
             return None;
         }
         let primary = if record.in_use && record.is_replica_fenced {

@@ -26,6 +26,7 @@ struct Scene {
     alive: BTreeSet<NodeId>,
     unfit: BTreeSet<NodeId>,
     is_distrusted: bool,
+    is_primary_restarting: bool,
     has_replica_fencing: bool,
     majority: Majority,
     now: Instant,
@@ -59,6 +60,7 @@ impl Scene {
             alive: [ME, OTHER].into(),
             unfit: BTreeSet::new(),
             is_distrusted: false,
+            is_primary_restarting: false,
             has_replica_fencing: false,
             majority: Majority::SETTLED,
             now: Instant::from_millis(1000),
@@ -97,6 +99,7 @@ impl Scene {
             alive,
             unfit,
             is_distrusted,
+            is_primary_restarting,
             has_replica_fencing,
             majority,
             now,
@@ -118,7 +121,7 @@ impl Scene {
             is_distrusted: *is_distrusted,
             has_salvage: false,
             least_epoch: 0,
-            is_primary_restarting: false,
+            is_primary_restarting: *is_primary_restarting,
             has_extended_leases: false,
             has_replica_fencing: *has_replica_fencing,
             can_freeze: Some(true),
@@ -354,6 +357,14 @@ fn after_a_long_time_without_a_majority_the_primary_gets_time_to_reconnect() {
         scene.majority.update(scene.now, true);
         assert_eq!(scene.seconds_to_proposal(), Some(seconds));
     }
+}
+
+#[test]
+fn an_announced_restart_protects_a_primary_only_while_it_is_in_sync() {
+    let mut scene = Scene { is_primary_restarting: true, alive: [ME].into(), ..Scene::fenced() };
+    assert_eq!(scene.seconds_to_proposal(), None);
+    scene.volume.record.as_mut().unwrap().whole.remove(&OTHER);
+    assert_eq!(scene.seconds_to_proposal(), Some(1));
 }
 
 #[test]
