@@ -314,9 +314,15 @@ impl Store {
                 }
             }
         }
-        let mut missing = self.take_all(now, waiting, &mut outcome);
-        let checkpoints: Vec<Opened> = missing.keys().filter_map(|key| self.take_waiting_checkpoint(key)).collect();
-        missing.extend(self.take_all(now, checkpoints, &mut outcome));
+        let mut missing = self.take_all(now, &mut waiting, &mut outcome);
+        let mut checkpoints: Vec<Opened> = missing.keys().filter_map(|key| self.take_waiting_checkpoint(key)).collect();
+        let offered = checkpoints.len();
+        let still_incomplete = self.take_all(now, &mut checkpoints, &mut outcome);
+        // A merged checkpoint may have brought the dependencies of the changes that follow it.
+        if checkpoints.len() < offered {
+            missing = self.take_all(now, &mut waiting, &mut outcome);
+        }
+        missing.extend(still_incomplete);
         self.settle_members();
         if answer {
             let objects: Vec<_> =
@@ -329,11 +335,11 @@ impl Store {
         outcome
     }
 
-    /// Applies what it can. Returns the objects with missing dependencies, and their local heads.
+    /// Applies what it can, and leaves the rest in `waiting`. Returns the objects with missing dependencies, and their local heads.
     fn take_all(
         &mut self,
         now: Now,
-        mut waiting: Vec<Opened>,
+        waiting: &mut Vec<Opened>,
         outcome: &mut Outcome,
     ) -> BTreeMap<ObjectKey, Vec<WriteId>> {
         let mut missing = BTreeMap::new();

@@ -229,6 +229,26 @@ proptest! {
 }
 
 #[test]
+fn a_change_after_a_checkpoint_is_applied_even_if_the_checkpoint_had_to_wait() {
+    let mut cluster = Cluster::new([2, 2, 1]);
+    let set = |path, value| Edit::set(path, Scalar::Int(value));
+    cluster.edit(0, &[set("spec.a", 2)], PLAIN);
+    cluster.edit(0, &[Edit::unset("spec.a")], PLAIN);
+    cluster.edit(2, &[set("spec.a", 0)], PLAIN);
+    cluster.tell(1, &Exchange::Give { envelopes: vec![cluster.history[2].envelope.clone()], answer: false });
+    cluster.edit(2, &[set("spec.b", 0), Edit::unset("spec.b")], PLAIN);
+    cluster.meet(2, 0);
+    cluster.edit(1, &[set("data.c", 0)], PLAIN);
+    cluster.edit(0, &[set("spec.b", 2)], PLAIN);
+    cluster.edit(1, &[Edit::unset("data.c")], PLAIN);
+    assert!(!cluster.exchange(1, 0, 5));
+    cluster.edit(2, &[Edit::unset("spec.a")], PLAIN);
+    cluster.edit(0, &[Edit::unset("spec.a")], PLAIN);
+    cluster.meet(0, 1);
+    cluster.meet(1, 2);
+}
+
+#[test]
 fn a_secret_value_that_its_own_write_replaces_is_not_stored() {
     let mut cluster = Cluster::new([COMPACT_AFTER; PEERS]);
     let secret = Edit::set("data.c", Scalar::External("secret".into()));
