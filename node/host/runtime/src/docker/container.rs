@@ -70,6 +70,11 @@ impl NodeLabels {
         Some(ContainerRef { uid: uid.into(), container: container.into(), attempt })
     }
 
+    /// The labels of a helper container, which belongs to this node but to no pod.
+    pub(super) fn of_node(&self) -> HashMap<String, String> {
+        [(LABEL_CLUSTER.to_owned(), self.cluster.clone()), (LABEL_NODE.to_owned(), self.node.clone())].into()
+    }
+
     fn labels(&self, spec: &ContainerSpec) -> HashMap<String, String> {
         let attempt = spec.id.attempt.to_string();
         let labels = [

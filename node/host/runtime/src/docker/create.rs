@@ -103,7 +103,7 @@ impl DockerEngine {
         Box::pin(self.pass_gate(docker, spec, &source)).await?;
         if let Some(host) = body.host_config.as_mut().filter(|_| !spec.mounts.is_empty()) {
             let mut mounts = self.mounts(docker, spec).await?;
-            Box::pin(self.filler.prepare(docker, spec, &source, &mut mounts)).await?;
+            Box::pin(self.filler.prepare(docker, &self.owner, spec, &source, &mut mounts)).await?;
             host.mounts = Some(mounts);
             body.labels.get_or_insert_default().insert(folders::LABEL.to_owned(), self.folders_label(spec).await?);
         }

@@ -30,6 +30,7 @@ use tokio::time::timeout;
 
 use super::super::engine::StartError;
 use super::api::Api;
+use super::container::NodeLabels;
 use super::{container, messages, podman, remove};
 
 /// The file that is in a volume while an import is unfinished.
@@ -58,6 +59,7 @@ impl Filler {
     pub(super) async fn prepare(
         &self,
         docker: &Api,
+        owner: &NodeLabels,
         spec: &ContainerSpec,
         image: &str,
         mounts: &mut [Mount],
@@ -92,7 +94,7 @@ impl Filler {
             }
             if fills {
                 let name = format!("{}_fill", container::name(spec));
-                let mut body = filler_body(image, &folder, &mount.path);
+                let mut body = filler_body(owner, image, &folder, &mount.path);
                 if docker.podman.is_some() {
                     podman::check_path(&mount.path).map_err(StartError::configure)?;
                     // It gives the volume to this user, unless the image has the folder.
@@ -166,7 +168,7 @@ impl Filler {
 }
 
 /// A container with `folder` as a volume at `path`. Removing it leaves the folder's files alone.
-fn filler_body(image: &str, folder: &Path, path: &str) -> ContainerCreateBody {
+fn filler_body(owner: &NodeLabels, image: &str, folder: &Path, path: &str) -> ContainerCreateBody {
     let options = [("type", "none".to_owned()), ("o", "bind".to_owned()), ("device", folder.display().to_string())];
     let options = options.map(|(name, value)| (name.to_owned(), value));
     let driver = MountVolumeOptionsDriverConfig { name: Some("local".to_owned()), options: Some(options.into()) };
@@ -180,6 +182,8 @@ fn filler_body(image: &str, folder: &Path, path: &str) -> ContainerCreateBody {
     ContainerCreateBody {
         image: Some(image.to_owned()),
         entrypoint: Some(vec![NO_PROGRAM.to_owned()]),
+        // If the daemon stops before it has removed the container, an uninstallation finds the container by these labels.
+        labels: Some(owner.of_node()),
         host_config: Some(host),
         ..ContainerCreateBody::default()
     }
@@ -290,6 +294,14 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_filler_belongs_to_its_node_but_to_no_pod() {
+        let owner = NodeLabels { cluster: "c".into(), node: "n".into(), boot: String::new() };
+        let labels = filler_body(&owner, "busybox", Path::new("/data"), "/data").labels.unwrap();
+        assert_eq!([&labels[crate::LABEL_CLUSTER], &labels[crate::LABEL_NODE]], ["c", "n"]);
+        assert_eq!(owner.container(Some(&labels)), None);
+    }
 
     fn names(folder: &Path) -> Vec<String> {
         let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
