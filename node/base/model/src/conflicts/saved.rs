@@ -278,11 +278,16 @@ pub fn unseen_fields_of(
     text_of: impl Fn(&BlobId) -> Option<Text>,
 ) -> Fields {
     let mut fields = fields_of(object, &text_of);
-    for (path, leaf) in object.leaves().iter().filter(|(path, leaf)| !leaf.others.is_empty() && is_user_field(path)) {
+    for (path, leaf) in object.leaves().iter().filter(|(path, leaf)| !leaf.others.is_empty() && is_content(path)) {
         let Some(unseen) = leaf.contenders().find(|contender| is_unseen(&contender.write)) else { continue };
         fields.insert(path.clone(), with_text(unseen.value, &text_of));
     }
     fields
+}
+
+/// Whether users set this leaf. A custom object has its body in a single one.
+fn is_content(path: &str) -> bool {
+    is_user_field(path) || path == BODY
 }
 
 fn with_text(value: Scalar, text_of: impl Fn(&BlobId) -> Option<Text>) -> Scalar {
@@ -303,7 +308,7 @@ pub fn current_fields(store: &Store, object: &ObjectState) -> Fields {
 #[must_use]
 pub fn digest(fields: &Fields) -> u64 {
     let mut hash = Sha256::new();
-    for field in fields.iter().filter(|(path, _)| is_user_field(path) || &***path == BODY) {
+    for field in fields.iter().filter(|(path, _)| is_content(path)) {
         hash.update(serde_json::json!(field).to_string());
     }
     hash.finalize().first_chunk().map_or(0, |start| u64::from_be_bytes(*start))

@@ -93,6 +93,20 @@ fn small_and_large_objects_are_read_as_they_were_written() {
 }
 
 #[test]
+fn of_concurrent_bodies_the_one_that_a_deleter_had_not_seen_is_saved() {
+    let (mut a, mut b) = pair(&json!({"x": 0}));
+    set(&mut a, "x", 1);
+    set(&mut b, "x", 2);
+    let sides = [&a, &b].map(|store| store.object(&key()).unwrap().leaf(BODY).unwrap().clone());
+    sync(&mut a, &mut b);
+    for unseen in sides {
+        let merged = a.object(&key()).unwrap();
+        let fields = crate::conflicts::saved::unseen_fields_of(merged, |write| *write == unseen.write, |_| None);
+        assert_eq!(fields.get(BODY), Some(&unseen.value));
+    }
+}
+
+#[test]
 fn a_write_touches_only_what_it_changes() {
     let (mut a, _) = pair(&json!({"x": 0}));
     assert_eq!(write(&mut a, |it| it["status"] = json!({"ready": true})), [STATUS]);
