@@ -43,7 +43,7 @@ impl Screen {
     /// # Errors
     /// When stdout is closed.
     pub fn draw(&mut self, lines: &[String]) -> Result<(), Failure> {
-        let (width, height) = terminal::size().unwrap_or((80, 24));
+        let (width, height) = terminal_size().unwrap_or((80, 24));
         let mut out = io::stdout().lock();
         self.wipe(&mut out).map_err(unread)?;
         let fitting = fit(lines, usize::from(width), usize::from(height));
@@ -115,6 +115,16 @@ pub fn unread(error: io::Error) -> Failure {
     }
 }
 
+/// The terminal's columns and rows, if they are known.
+pub(crate) fn terminal_size() -> Option<(u16, u16)> {
+    terminal::size().ok().filter(|&size| is_known_size(size))
+}
+
+/// A serial console, or `ssh -tt` from a script, reports a size of zero.
+fn is_known_size((columns, rows): (u16, u16)) -> bool {
+    columns > 0 && rows > 0
+}
+
 /// The part of the lines that a terminal of this size shows without scrolling, each on one line.
 fn fit(lines: &[String], width: usize, height: usize) -> Vec<String> {
     let room = height.saturating_sub(2).max(1);
@@ -135,6 +145,11 @@ pub(crate) fn shell_word(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_terminal_size_of_zero_is_unknown() {
+        assert_eq!([(0, 0), (0, 24), (80, 0), (1, 1)].map(is_known_size), [false, false, false, true]);
+    }
 
     #[test]
     fn escape_sequences_leave_no_remains() {

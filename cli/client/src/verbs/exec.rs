@@ -12,7 +12,7 @@ use crate::args::look::ExecFlags;
 use crate::client::{Client, Output, Session, SessionInput, encode};
 use crate::failure::Failure;
 use crate::platform::{Resizes, use_escape_sequences};
-use crate::screen::unread;
+use crate::screen::{terminal_size, unread};
 
 const SHELL: [&str; 3] = ["sh", "-c", "if command -v bash >/dev/null; then exec bash; else exec sh; fi"];
 const READ_BYTES: usize = 32 << 10;
@@ -75,7 +75,7 @@ pub(super) async fn converse(session: Session, has_stdin: bool, has_tty: bool) -
 async fn pass_input(mut input: SessionInput, mut has_stdin: bool, mut resized: Option<Resizes>) -> Infallible {
     let (mut stdin, mut buffer, mut size) = (tokio::io::stdin(), vec![0; READ_BYTES], None);
     loop {
-        let now = resized.as_ref().and_then(|_| terminal::size().ok());
+        let now = resized.as_ref().and_then(|_| terminal_size());
         if let Some(now) = now.filter(|now| size.replace(*now) != Some(*now)) {
             input.resize(now).await;
         }
