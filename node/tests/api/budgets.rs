@@ -19,6 +19,8 @@ const MERGE: &str = "merge-patch+json";
 const CREATE_QUERIES_BUDGET: usize = 0;
 const PATCH_QUERIES_BUDGET: usize = 1;
 const GET_QUERIES_BUDGET: usize = 1;
+/// On how many servers the queries are counted.
+const QUERY_SAMPLES: usize = 5;
 /// How many allocations a patch may make, with those of TLS and HTTP at both ends, and without the node's.
 const CONFIG_MAP_PATCH_ALLOCATIONS_BUDGET: u64 = 560;
 const DEPLOYMENT_PATCH_ALLOCATIONS_BUDGET: u64 = 2600;
@@ -46,21 +48,35 @@ async fn world() -> World {
     world
 }
 
-#[tokio::test]
-async fn requests_query_the_core_seldom() {
+/// How often a create, a ConfigMap's patch, a Deployment's patch and a get query the core of a new server.
+async fn count_queries() -> Vec<usize> {
     let world = world().await;
     let map = format!("{MAPS}/m");
-    for (request, budget) in [
-        (world.request("POST", MAPS).json(&config_map("n")), CREATE_QUERIES_BUDGET),
-        (world.request("PATCH", &map).patch(MERGE, &json!({"data": {"value": "y"}})), PATCH_QUERIES_BUDGET),
-        (world.request("PATCH", &format!("{DEPLOYMENTS}/web")).patch(MERGE, &annotation(1)), PATCH_QUERIES_BUDGET),
-        (world.request("GET", &map), GET_QUERIES_BUDGET),
+    let mut counts = Vec::new();
+    for request in [
+        world.request("POST", MAPS).json(&config_map("n")),
+        world.request("PATCH", &map).patch(MERGE, &json!({"data": {"value": "y"}})),
+        world.request("PATCH", &format!("{DEPLOYMENTS}/web")).patch(MERGE, &annotation(1)),
+        world.request("GET", &map),
     ] {
         world.fake.queries.store(0, Relaxed);
-        let got = request.send().await;
-        assert!(got.status.is_success(), "{}", got.text);
-        assert_eq!(world.fake.queries.load(Relaxed), budget, "{}", got.text);
+        let response = request.send().await;
+        assert!(response.status.is_success(), "{}", response.text);
+        counts.push(world.fake.queries.load(Relaxed));
     }
+    counts
+}
+
+#[tokio::test]
+async fn requests_query_the_core_seldom() {
+    // The server's periodic tasks query the core too, and add to the count of a request that they overlap.
+    let mut fewest = count_queries().await;
+    for _ in 1..QUERY_SAMPLES {
+        for (fewest, count) in fewest.iter_mut().zip(count_queries().await) {
+            *fewest = count.min(*fewest);
+        }
+    }
+    assert_eq!(fewest, [CREATE_QUERIES_BUDGET, PATCH_QUERIES_BUDGET, PATCH_QUERIES_BUDGET, GET_QUERIES_BUDGET]);
 }
 
 async fn patch(world: &World, connection: &mut SendRequest<Body>, path: &str, body: String) {
