@@ -45,11 +45,6 @@ pub(crate) fn tcp(addr: SocketAddr) -> Multiaddr {
     Multiaddr::empty().with(addr.ip().into()).with(Protocol::Tcp(addr.port()))
 }
 
-#[cfg(feature = "quic")]
-pub(crate) fn quic(addr: SocketAddr) -> Multiaddr {
-    Multiaddr::empty().with(addr.ip().into()).with(Protocol::Udp(addr.port())).with(Protocol::QuicV1)
-}
-
 /// A multiaddress's leading IP address, with IPv4-mapped addresses converted to IPv4.
 pub(crate) fn ip_addr(addr: &Multiaddr) -> Option<IpAddr> {
     match addr.iter().next()? {
@@ -68,7 +63,7 @@ pub(crate) fn socket_addr(addr: &Multiaddr) -> Option<SocketAddr> {
         _ => return None,
     };
     match parts.next()? {
-        Protocol::Tcp(port) | Protocol::Udp(port) => Some(SocketAddr::new(ip, port)),
+        Protocol::Tcp(port) => Some(SocketAddr::new(ip, port)),
         _ => None,
     }
 }

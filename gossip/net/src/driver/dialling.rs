@@ -23,7 +23,7 @@ use skein_gossip::NodeId;
 use super::Driver;
 use super::peers::Connection;
 use super::strangers::fail;
-use super::swarm::{AnotherNode, dial_addresses};
+use super::swarm::AnotherNode;
 use crate::lanes::Report;
 use crate::{DIAL_LIMIT, DialFailure, Route, Ways, circuit, ids};
 
@@ -145,8 +145,7 @@ impl Driver {
         }
         entry.dials.direct_due_ms = now_ms + if entry.dials.is_near { NEAR_AGAIN_MS } else { DIRECT_AGAIN_MS };
         // A machine at another site may have the very address of this one.
-        let addrs = entry.addrs.iter().filter(|addr| !own.contains(addr)).flat_map(|addr| dial_addresses(*addr));
-        let addrs = addrs.collect();
+        let addrs = entry.addrs.iter().filter(|addr| !own.contains(addr)).copied().map(ids::tcp).collect();
         self.start_dial(peer, Route::Direct, addrs);
     }
 

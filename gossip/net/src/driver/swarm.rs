@@ -41,11 +41,6 @@ pub(crate) fn new_swarm(
     let transport = secured(circuits, noise.clone(), shared, CIRCUIT_LIMIT)
         .or_transport(secured(tcp, noise, shared, DIAL_LIMIT))
         .map(|either, _| either.into_inner());
-    #[cfg(feature = "quic")]
-    let transport = libp2p::quic::tokio::Transport::new(libp2p::quic::Config::new(keypair))
-        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
-        .or_transport(transport)
-        .map(|either, _| either.into_inner());
 
     let limits = connection_limits::ConnectionLimits::default()
         .with_max_pending_incoming(Some(HANDSHAKES_IN_ALL))
@@ -123,8 +118,6 @@ pub(super) fn listen(swarm: &mut Swarm<Behaviour>, addr: SocketAddr) -> Result<(
         },
     };
     swarm.listen_on(ids::tcp(addr)).map_err(failed)?;
-    #[cfg(feature = "quic")]
-    swarm.listen_on(ids::quic(addr)).map_err(failed)?;
     Ok(())
 }
 
@@ -137,12 +130,4 @@ pub(super) fn listen_on_links(swarm: &mut Swarm<Behaviour>, addr: SocketAddr) {
     if let Err(error) = swarm.listen_on(ids::tcp(all)) {
         tracing::debug!(%error, "no IPv6 here: peers on the same link need IPv4 addresses");
     }
-}
-
-/// The multiaddresses to dial for an address.
-pub(super) fn dial_addresses(addr: SocketAddr) -> Vec<libp2p::Multiaddr> {
-    #[cfg(feature = "quic")]
-    return vec![ids::quic(addr), ids::tcp(addr)];
-    #[cfg(not(feature = "quic"))]
-    vec![ids::tcp(addr)]
 }
