@@ -6,6 +6,8 @@ pub mod compose;
 pub mod container_state;
 pub mod devices;
 pub mod dns;
+pub mod duration;
+pub mod encoding;
 pub mod engine;
 pub mod extension;
 pub mod image;
@@ -18,6 +20,7 @@ pub mod routes;
 pub mod schedule;
 pub mod selector;
 pub mod shares;
+mod size;
 pub mod start_after;
 pub mod storage;
 pub mod time;
@@ -28,17 +31,9 @@ pub mod volume_replicas;
 pub mod volumes;
 pub mod wording;
 
+pub use size::{decimal_size, size};
+
 /// Ports of the nodes that no Service may take, in use or not: SSH, mDNS and skein's own.
 pub const RESERVED_PORTS: [u16; 6] = [22, 5353, 7311, 7312, 7443, 7500];
 /// A token's maximum lifetime in seconds: a year. Longer requests are capped.
 pub const MAX_TOKEN_TTL_S: u64 = 365 * 24 * 3600;
-
-/// A number of bytes for people, such as `1.5 MiB`.
-#[must_use]
-pub fn size(bytes: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
-        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
-        None => format!("{bytes} B"),
-    }
-}

@@ -3,9 +3,13 @@
 //! Given `*/2` as the day of the month and a weekday, cron requires both to match and Kubernetes either. So fields are parsed here, and
 //! only time zones come from a library.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
+
+use crate::duration;
 
 const MINUTE_MS: u64 = 60_000;
 /// The search horizon: leap days are at most eight years apart.
@@ -225,19 +229,10 @@ impl Fields {
     }
 }
 
-/// Reads a duration as Go writes it, such as `1h30m` or `1.5h`.
+/// Reads a duration as Go writes it, rounded to milliseconds.
 fn read_interval_ms(text: &str) -> Option<u64> {
-    const UNITS_MS: [(&str, f64); 6] = [("ms", 1.0), ("us", 1e-3), ("ns", 1e-6), ("h", 3.6e6), ("m", 6e4), ("s", 1e3)];
-    let (mut rest, mut total_ms) = (text, 0.0);
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (after, unit_ms) = UNITS_MS.iter().find_map(|(unit, ms)| Some((after.strip_prefix(unit)?, ms)))?;
-        total_ms += number.parse::<f64>().ok()? * unit_ms;
-        if after.is_empty() {
-            return Some(total_ms.round() as u64);
-        }
-        rest = after;
-    }
+    let rounded = duration::parse_go(text)?.saturating_add(Duration::from_micros(500));
+    Some(u64::try_from(rounded.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Reads a list such as `1,5-20/5,*/30`: a bit for each value, and whether any value is named by `*`.
