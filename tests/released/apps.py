@@ -10,14 +10,18 @@ import time
 from pathlib import Path
 from typing import Any
 
+import conflicts
+import fencing
+import invalid
 import monitoring
+import projects
 import users
 import volumes
 from bench import PATIENCE_S, Bench, check, check_none, poll
 
 # The nodes of apps.tar.gz, and the addresses by which they know each other.
 NODES = {f"h{number}/skein": f"10.99.0.{number}" for number in (1, 2)}
-FIRST = "h1/skein"
+FIRST, SECOND = NODES
 REGISTRY_PORT = 7500
 MANIFESTS = "application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json"
 
@@ -81,7 +85,7 @@ def check_project(bench: Bench, project: dict[str, Any]) -> None:
     volumes.check_files("and leaves its volume", project["files"], files_in(bench, name))
 
 
-def files_in(bench: Bench, namespace: str, node: str = "h2/skein") -> list[str]:
+def files_in(bench: Bench, namespace: str, node: str = SECOND) -> list[str]:
     return volumes.files_of(bench, node, namespace)
 
 
@@ -112,29 +116,50 @@ def check_trash(bench: Bench, trash: dict[str, Any]) -> None:
         check_none(f"{node}: its copy has them all", lost)
 
 
+def start_node(bench: Bench, node: str, clock: dict[str, str]) -> bool:
+    address = NODES[node]
+    subprocess.run(["ip", "address", "replace", f"{address}/32", "dev", "lo"], check=True)
+    # They ran under Docker, but no pod needs to run here.
+    flags = ["--listen", f"{address}:7311", "--api", f"{address}:7443", "--runtime", "process"]
+    bench.start(node, "up", "--data-dir", bench.work / node, *flags, **clock)
+    return bench.check_ready(f"{node} starts", node)
+
+
 def start_cluster(bench: Bench, clock: dict[str, str]) -> bool:
-    for node, address in NODES.items():
-        subprocess.run(["ip", "address", "add", f"{address}/32", "dev", "lo"], check=True)
-        # They ran under Docker, but no pod needs to run here.
-        flags = ["--listen", f"{address}:7311", "--api", f"{address}:7443", "--runtime", "process"]
-        bench.start(node, "up", "--data-dir", bench.work / node, *flags, **clock)
-        if not bench.check_ready(f"{node} starts", node):
-            return False
+    """Starts the nodes that do not run yet."""
+    if not all(start_node(bench, node, clock) for node in NODES if node not in bench.daemons):
+        return False
     return check("the nodes find each other", all(map(bench.has_majority, NODES)))
 
 
 def check_apps(bench: Bench, release: Path) -> None:
+    """A check runs if the release has recorded its data."""
     bench.unpack(release / "apps.tar.gz")
     expected = json.loads((release / "apps.json").read_text())
-    if start_cluster(bench, clock_at(expected["packedAt"])):
-        check_image(bench, expected["image"])
-        if "users" in expected:
-            check_image(bench, expected["namespaceImage"])
-            users.check_users(bench, FIRST, list(NODES.values()), expected["users"])
-            check_large_values(bench, expected["largeValues"])
-            check_overwritten(bench, expected["overwritten"])
-        if "graphs" in expected:
-            monitoring.check_graphs(bench, FIRST, expected["graphs"])
-            monitoring.check_ended_logs(bench, FIRST, expected["endedLogs"])
-        check_project(bench, expected["project"])
-        check_trash(bench, expected["trash"])
+    clock = clock_at(expected["packedAt"])
+    if not start_node(bench, FIRST, clock):
+        return
+    if "operation" in expected:
+        projects.check_operation_is_stored(bench, FIRST, expected["operation"])
+        fencing.check_record(bench, FIRST, expected["fencing"])
+    if not start_cluster(bench, clock):
+        return
+    check_image(bench, expected["image"])
+    if "users" in expected:
+        check_image(bench, expected["namespaceImage"])
+        users.check_users(bench, FIRST, list(NODES.values()), expected["users"])
+        check_large_values(bench, expected["largeValues"])
+        check_overwritten(bench, expected["overwritten"])
+    if "graphs" in expected:
+        monitoring.check_graphs(bench, FIRST, expected["graphs"])
+        monitoring.check_ended_logs(bench, FIRST, expected["endedLogs"])
+    check_project(bench, expected["project"])
+    check_trash(bench, expected["trash"])
+    if "operation" in expected:
+        users.check_passwords(bench, FIRST, NODES[FIRST], expected["passwords"])
+        conflicts.check_saved_version(bench, FIRST, expected["savedVersion"])
+        invalid.check_objects(bench, FIRST, expected["invalid"])
+        invalid.check_deleted_objects(bench, FIRST, expected["deletedInvalid"])
+        projects.check_stored_source(bench, FIRST, expected["storedSource"])
+        projects.check_operation_finishes(bench, FIRST, expected["operation"])
+        fencing.check_files(bench, SECOND, expected["fencing"])

@@ -15,6 +15,9 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 HERE = Path(__file__).resolve().parent
+# The folders of 0.1, 0.2 and so on.
+RELEASES = ["a88805d", "7819d014", "4b76316d", "4315e2b0", "a47a9b75", "02d26d1a"]
+LAST_RELEASE = HERE / RELEASES[-1]
 # Only a failure waits this long, so it can be generous towards a busy machine.
 PATIENCE_S = 60
 # The stored nodes know each other, and their kubeconfig knows the first, by these ports and by `address`.
@@ -87,6 +90,8 @@ class Bench:
     def __init__(self, skein: Path, work: Path) -> None:
         self.skein, self.work = skein, work
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
+        # A command that daemons are started through, such as strace.
+        self.wrapper: list[str] = []
         # This machine's own settings must not reach the program.
         self.environment = {key: value for key, value in os.environ.items() if not key.startswith("SKEIN_")}
 
@@ -101,7 +106,11 @@ class Bench:
         """Starts a daemon. `node` is its data directory, relative to the scratch folder."""
         with open(self.work / f"{node}.log", "a") as log:
             self.daemons[node] = subprocess.Popen(
-                [self.skein, *command], env=self.environment | variables, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=log
+                [*self.wrapper, self.skein, *command],
+                env=self.environment | variables,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=log,
             )
         return self.daemons[node]
 
@@ -153,14 +162,14 @@ class Bench:
         connection = http.client.HTTPSConnection(address(number), API_PORT, timeout=PATIENCE_S, context=context)
         return exchange(connection, "GET", path, None, Authorization=f"Bearer {config['token']}")
 
-    def request(self, node: str, method: str, path: str, body: str | None = None) -> tuple[int, str]:
+    def request(self, node: str, method: str, path: str, body: str | None = None, media_type: str = "application/json") -> tuple[int, str]:
         """Asks on a daemon's own socket."""
         connection = http.client.HTTPConnection("localhost")
         with socket.socket(socket.AF_UNIX) as connection.sock:
             connection.sock.settimeout(PATIENCE_S)
             if connection.sock.connect_ex(str(self.work / node / "skein.sock")):
                 return 0, "no daemon answers"
-            return exchange(connection, method, path, body)
+            return exchange(connection, method, path, body, **{"Content-Type": media_type})
 
     def get(self, node: str, path: str) -> Any:
         """A JSON answer; an empty one if the request fails."""

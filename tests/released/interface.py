@@ -17,6 +17,8 @@ SOURCE = HERE.parent.parent
 NOT_THE_PROGRAM = {"tests", "scenarios", "fake", "fixture", "simulation", "fuzz", "target"}
 # A data directory is opened in one way only, so each daemon gets one of these settings.
 OPENERS = {"seal-key", "passphrase-file", "passphrase"}
+# These settings have no variable.
+FILE_ONLY = {"reserved-ports"}
 
 
 def lost_words(before: list[str], now: list[str]) -> list[str]:
@@ -149,7 +151,7 @@ def as_file(settings: dict[str, str]) -> str:
 
 def as_variables(settings: dict[str, str]) -> dict[str, str]:
     """In a variable a list has no brackets, and a text no quotes."""
-    return {"SKEIN_" + key.upper().replace("-", "_"): re.sub(r'[][" ]', "", value) for key, value in settings.items()}
+    return {"SKEIN_" + key.upper().replace("-", "_"): re.sub(r'[][" ]', "", value) for key, value in settings.items() if key not in FILE_ONLY}
 
 
 def check_effects(bench: Bench, node: str, number: int, settings: dict[str, str], what: str) -> None:

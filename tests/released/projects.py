@@ -1,4 +1,4 @@
-"""Checks the virtual IP and the project-wide snapshots that a release stored for a Compose project."""
+"""Checks what a release stored for a Compose project: its virtual IP, snapshots, source and unfinished operation."""
 
 import contextlib
 import json
@@ -6,14 +6,16 @@ from typing import Any
 
 import store
 import volumes
-from bench import Bench, check, check_none
+from bench import Bench, check, check_none, poll
 
 ADDRESS_POOL = "/api/v1/namespaces/kube-system/configmaps/skein-addresses"
 
 
 def check_virtual_ip(bench: Bench, node: str, expected: dict[str, Any]) -> None:
     project, address = expected["project"], expected["address"]
-    check_none("the virtual IP is reserved", store.missing({"reserved": address}, bench.get(node, ADDRESS_POOL).get("data"), "data"))
+    # 0.5 kept all reservations under one key, and its pool was not recorded.
+    pool = expected.get("pool", {"reserved": address})
+    check_none("the virtual IP is reserved", store.missing(pool, bench.get(node, ADDRESS_POOL).get("data"), "data"))
     # The status has no addresses on nodes without a pod network. The annotation is what the allocator stores.
     assigned = {"metadata": {"annotations": {"skein.dev/lan-address": address}}, "spec": {"loadBalancerIP": address}}
     service = bench.get(node, f"/api/v1/namespaces/{project}/services/{expected['service']}")
@@ -41,3 +43,43 @@ def check_project_snapshot(bench: Bench, node: str, expected: dict[str, Any]) ->
     if check(f"skein undo finds the last update of {project} and rolls it back", result.returncode == 0, result.stdout + result.stderr):
         state = project_state(bench, node, project)
         check(f"all images and volumes of {project} are rolled back", state == expected["before"], str(state))
+
+
+def config_from_stored_source(bench: Bench, node: str, project: str) -> Any:
+    """Returns the project's services, or the error. The scratch directory has no Compose file."""
+    with contextlib.chdir(bench.work):
+        result = bench.cli(node, "compose", "-p", project, "config", "--format", "json", DOCKER_HOST=f"unix://{bench.work}/no-engine.sock")
+    return json.loads(result.stdout)["services"] if result.returncode == 0 else result.stderr
+
+
+def check_stored_source(bench: Bench, node: str, expected: dict[str, Any]) -> None:
+    services = config_from_stored_source(bench, node, expected["project"])
+    check_none("compose config reads the stored files and variables", store.missing(expected["services"], services, "services"))
+
+
+def latest_operation(bench: Bench, node: str, project: str) -> Any:
+    status, body = bench.request(node, "POST", "/skein/v1/operations/watch", json.dumps({"target": {"project": project}}))
+    return json.loads(body)["operation"] if status == 200 else body
+
+
+def replicas(bench: Bench, node: str, project: str) -> dict[str, int]:
+    deployments = bench.get(node, f"/apis/apps/v1/namespaces/{project}/deployments").get("items", [])
+    return {item["metadata"]["name"]: item["spec"]["replicas"] for item in deployments}
+
+
+def restart_differences(bench: Bench, node: str, expected: dict[str, Any]) -> list[str]:
+    project = expected["project"]
+    errors = store.missing(expected["record"], latest_operation(bench, node, project), "operation")
+    return errors + store.missing(expected["replicas"], replicas(bench, node, project), "replicas")
+
+
+def check_operation_is_stored(bench: Bench, node: str, expected: dict[str, Any]) -> None:
+    """The node that ran the operation must be down, or it would finish the operation first."""
+    check_none("the unfinished compose restart is read, and its service is stopped", restart_differences(bench, node, expected))
+
+
+def check_operation_finishes(bench: Bench, node: str, stored: dict[str, Any]) -> None:
+    record = {"id": stored["record"]["id"], "phase": {"phase": "succeeded"}}
+    expected = stored | {"record": record, "replicas": dict.fromkeys(stored["replicas"], 1)}
+    errors = poll(lambda: restart_differences(bench, node, expected), lambda errors: not errors)
+    check_none("the restart is finished from its stored plan", errors)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records a release's apps.tar.gz, apps.json and recovery.json in a lab of two hosts: record_apps.py SKEIN LAB RELEASE
 
-SKEIN and LAB must be builds of RELEASE, whose folder must have its requests.txt. Needs root and tests/install.
+SKEIN and LAB must be builds of RELEASE, whose folder must exist. Needs root and tests/install.
 The Compose projects are created in /var/opt, because the cluster stores their paths, and are removed afterwards.
 """
 
@@ -22,19 +22,19 @@ from typing import Any
 # A run must leave nothing in the source tree.
 sys.dont_write_bytecode = True
 import apps
+import conflicts
 import monitoring
 import projects
+import users
 import volumes
 from bench import HERE, Bench, poll
-from record_data import LARGE_VALUE, pack, require, stdout, write_json
+from record_data import LARGE_VALUE, Json, pack, record_invalid_objects, require, stdout, write_json
 
 LAB_DIRECTORY = Path("/tmp/skein-record")
-PROJECTS = {name: Path("/var/opt") / name for name in ("blog", "wiki", "ledger")}
+PROJECTS = {name: Path("/var/opt") / name for name in ("blog", "wiki", "ledger", "forum")}
 # All pods run on this node.
 NODE = "h2/skein"
 VIRTUAL_IP = "10.99.0.240"
-
-Json = dict[str, Any]
 
 
 class Lab(Bench):
@@ -60,16 +60,13 @@ class Lab(Bench):
     def wait_for_no_pods(self, namespace: str) -> None:
         require(poll(lambda: not self.get(NODE, f"/api/v1/namespaces/{namespace}/pods")["items"]), f"no pods in {namespace}")
 
-    def stop_daemons(self) -> None:
-        """Sends SIGTERM, on which a daemon flushes its graphs."""
-        pids = []
-        for node in apps.NODES:
-            with socket.socket(socket.AF_UNIX) as connection:
-                connection.connect(str(self.work / node / "skein.sock"))
-                pids.append(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED))
-        for pid in pids:
-            os.kill(pid, signal.SIGTERM)
-        require(poll(lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in pids)), "the daemons to exit")
+    def stop_daemon(self, node: str) -> None:
+        """Sends SIGUSR2, on which a daemon flushes its graphs and leaves its volumes mounted."""
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(str(self.work / node / "skein.sock"))
+            pid = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
+        os.kill(pid, signal.SIGUSR2)
+        require(poll(lambda: not Path(f"/proc/{pid}/exe").exists()), f"the daemon of {node} to exit")
 
 
 def build_images(lab: Lab) -> None:
@@ -109,6 +106,55 @@ def record_users(lab: Lab) -> Json:
     statuses = {"ann": {"ann": 200, "bob": 403}, "bob": {"bob": 401}}
     statuses |= {"cleo": {"ann": 200}, "dan": {"ann": 401}, "phone": {"ann": 200}, "lost-phone": {"ann": 401}}
     return {"statuses": statuses, "phone": phone, "list": lab.get(NODE, "/skein/v1/users")["items"]}
+
+
+def record_passwords(lab: Lab) -> Json:
+    valid = {"user": "erin", "password": "only for this test"}
+    rejected = {
+        "replaced": {"user": "erin", "password": "an earlier password"},
+        "removed": {"user": "finn", "password": "a removed password"},
+    }
+    tokens = []
+    for credentials in (rejected["removed"], rejected["replaced"], valid):
+        lab.shell(f"skein user password {credentials['user']} --admin --password-file -", stdin=credentials["password"])
+        status, token = users.log_in(lab, NODE, **credentials)
+        require(status == 200, f"a login: {token}")
+        tokens.append(token)
+    lab.shell("skein user password finn --remove")
+    sessions = lab.get(NODE, "/skein/v1/sessions")["items"]
+    require(len(sessions) == 1, f"one session in {sessions}")
+    return {"valid": valid, "rejected": rejected, "token": tokens[2], "endedToken": tokens[1], "sessions": sessions}
+
+
+def record_saved_version(lab: Lab) -> Json:
+    """Both sides of a partition edit the ConfigMap and the Secret of one application."""
+    lab.shell("kubectl create namespace merged")
+    lab.apply("merged", "v1", "ConfigMap", "store", data={"colour": "none"})
+    lab.apply("merged", "v1", "Secret", "store", stringData={"password": "none"})
+    container = {"name": "main", "image": "app:1", "envFrom": [{"configMapRef": {"name": "store"}}, {"secretRef": {"name": "store"}}]}
+    template = {"metadata": {"labels": {"app": "store"}}, "spec": {"containers": [container]}}
+    spec = {"replicas": 0, "selector": {"matchLabels": {"app": "store"}}, "template": template}
+    lab.apply("merged", "apps/v1", "Deployment", "store", spec=spec)
+    lab.shell("skein sync")
+    paths = [f"/api/v1/namespaces/merged/{resource}/store" for resource in ("configmaps", "secrets")]
+    subprocess.run([*lab.command, "cut", "1", "from", "2"], check=True)
+    versions = {}
+    for host, node in enumerate(apps.NODES, 1):
+        lab.shell(f"kubectl -n merged patch configmap store -p '{json.dumps({'data': {'colour': node}})}'", host=host)
+        lab.shell(f"kubectl -n merged patch secret store -p '{json.dumps({'stringData': {'password': node}})}'", host=host)
+        versions[f"h{host}"] = conflicts.values(lab, node, paths)
+    subprocess.run([*lab.command, "heal"], check=True)
+    require(poll(lambda: all("conflicts take" in lab.cli(node, "conflicts").stdout for node in apps.NODES)), "a conflict")
+    lab.shell("skein sync")
+    merged = conflicts.values(lab, NODE, paths)
+    [loser] = [host for host, version in versions.items() if version != merged]
+    return {"application": "merged/store", "merged": merged, "discardedOn": loser, "discarded": versions[loser]}
+
+
+def record_deleted_invalid_objects(lab: Lab) -> Json:
+    objects = record_invalid_objects(lab, NODE, "deleted")
+    lab.shell("kubectl -n invalid delete deployments,cronjobs,resourcequotas,ingressclasses -l set=deleted")
+    return {"operation": lab.last_operation(), "objects": objects}
 
 
 def record_large_values(lab: Lab) -> Json:
@@ -247,7 +293,49 @@ def record_project_snapshot(lab: Lab) -> Json:
 def record_virtual_ip(lab: Lab) -> Json:
     services = lab.get(NODE, "/api/v1/namespaces/ledger/services")["items"]
     [name] = [item["metadata"]["name"] for item in services if item["spec"]["type"] == "LoadBalancer"]
-    return {"project": "ledger", "service": name, "address": VIRTUAL_IP}
+    return {"project": "ledger", "service": name, "address": VIRTUAL_IP, "pool": lab.get(NODE, projects.ADDRESS_POOL)["data"]}
+
+
+def record_stored_source(lab: Lab) -> Json:
+    """A project with an included file and a variable. Its containers ignore SIGTERM, because `sleep` is their first process."""
+    idle = {"image": "app:1", "command": ["sleep", "9999"], "restart": "always", "stop_grace_period": "10m"}
+    PROJECTS["forum"].mkdir()
+    (PROJECTS["forum"] / ".env").write_text("GREETING=welcome\n")
+    write_json(PROJECTS["forum"] / "db.yaml", {"services": {"db": idle | {"environment": {"ROLE": "included"}}}})
+    web = idle | {"environment": {"GREETING": "${GREETING}"}, "depends_on": ["db"]}
+    create_project(lab, "forum", {"include": ["db.yaml"], "services": {"web": web}})
+    services = projects.config_from_stored_source(lab, apps.FIRST, "forum")
+    require("welcome" in str(services) and "included" in str(services), f"the variable and the included file in {services}")
+    return {"project": "forum", "services": services}
+
+
+def record_unfinished_operation(lab: Lab) -> Json:
+    """Leaves a `compose restart` that waits for a container to stop."""
+    lab.shell("timeout --signal KILL 5 skein compose restart || true", cwd=PROJECTS["forum"])
+    lab.shell("skein sync")
+    operation = projects.latest_operation(lab, apps.FIRST, "forum")
+    require(operation["phase"] == {"phase": "running"}, f"a running operation: {operation}")
+    replicas = projects.replicas(lab, NODE, "forum")
+    require(0 in replicas.values(), f"a stopped service in {replicas}")
+    return {"project": "forum", "record": operation, "replicas": replicas}
+
+
+def record_fenced_volume(lab: Lab) -> Json:
+    """Leaves the volume mounted. The pod only sleeps, because the checks would run it outside a container."""
+    lab.shell("kubectl create namespace fenced")
+    claim = {"storageClassName": "copies", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "32Mi"}}}
+    lab.apply("fenced", "v1", "PersistentVolumeClaim", "rows", spec=claim)
+    container = {"name": "main", "image": "app:1", "command": ["sleep", "9999"], "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+    volume = {"name": "data", "persistentVolumeClaim": {"claimName": "rows"}}
+    pod = {"nodeSelector": {"kubernetes.io/hostname": "h2"}, "containers": [container], "volumes": [volume]}
+    template = {"metadata": {"labels": {"app": "db"}}, "spec": pod}
+    lab.apply("fenced", "apps/v1", "Deployment", "db", spec={"selector": {"matchLabels": {"app": "db"}}, "template": template})
+    lab.shell("kubectl -n fenced rollout status deployment/db")
+    require(volumes.check_replicated(lab, NODE, "fenced"), "two replicas")
+    lab.shell("kubectl -n fenced exec deployment/db -- sh -c 'echo committed >/data/row; sync -f /data'")
+    description = lab.shell("skein why -n fenced pvc/rows")
+    require("it is mounted" in description and "lease" not in description, f"a mount without a lease: {description}")
+    return {"namespace": "fenced", "claim": "rows", "primary": "h2", "replica": "h1", "files": volumes.files_of(lab, NODE, "fenced")}
 
 
 def record_ended_logs(lab: Lab) -> Json:
@@ -283,14 +371,13 @@ def record_graphs(lab: Lab) -> Json:
 
 
 def archive(lab: Lab, release: Path, expected: Json, recovery: Json) -> None:
-    lab.stop_daemons()
+    for node in (NODE, apps.FIRST):
+        lab.stop_daemon(node)
     for name, path in PROJECTS.items():
         shutil.copytree(path, lab.work / ("blog" if name == "blog" else f"projects/{name}"))
     pack(release / "apps.tar.gz", lab.work, *apps.NODES, *(f"{node}.seal" for node in apps.NODES), "kc", "users", "blog", "projects")
     write_json(release / "apps.json", {"packedAt": int(time.time()), **expected})
     write_json(release / "recovery.json", recovery)
-    requests = release / "requests.txt"
-    requests.write_text(re.sub(r'(?<=/undo \{"id":")\w+', expected["trash"]["operation"], requests.read_text()))
 
 
 def record(lab: Lab, release: Path) -> None:
@@ -298,9 +385,11 @@ def record(lab: Lab, release: Path) -> None:
     recovery: Json = {"updates": {}}
     lab.shell("skein kubeconfig >kc", host=1)
     build_images(lab)
+    expected["savedVersion"] = record_saved_version(lab)
     # These come first, so that their graphs cover several minutes.
     start_crashing_workload(lab)
     recovery["checksums"] = record_checksums(lab)
+    expected["passwords"] = record_passwords(lab)
     expected["users"] = record_users(lab)
     expected["image"] = push_image(lab, "notes")
     expected["namespaceImage"] = push_image(lab, "homework", "ann")
@@ -312,9 +401,15 @@ def record(lab: Lab, release: Path) -> None:
     recovery["migration"] = record_migration(lab)
     recovery["projectSnapshot"] = record_project_snapshot(lab)
     recovery["virtualIP"] = record_virtual_ip(lab)
+    lab.shell("kubectl create namespace invalid")
+    expected["invalid"] = record_invalid_objects(lab, NODE, "live")
+    expected["deletedInvalid"] = record_deleted_invalid_objects(lab)
+    expected["storedSource"] = record_stored_source(lab)
+    expected["fencing"] = record_fenced_volume(lab)
     expected["endedLogs"] = record_ended_logs(lab)
     expected["trash"] = record_trash(lab)
     expected["graphs"] = record_graphs(lab)
+    expected["operation"] = record_unfinished_operation(lab)
     archive(lab, release, expected, recovery)
 
 

@@ -5,6 +5,7 @@ SKEIN must be the build of RELEASE. `backup` needs the release's volumes.tar.gz.
 """
 
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -20,6 +21,8 @@ from bench import HERE, Bench, isolated, poll
 
 PASSPHRASE = "only for this test"
 LARGE_VALUE = "0123456789" * 3400
+
+Json = dict[str, Any]
 
 
 def require(condition: object, description: str) -> None:
@@ -41,6 +44,34 @@ def pack(archive: Path, directory: Path, *members: str) -> None:
     subprocess.run(["tar", "--sparse", "--numeric-owner", "-I", "gzip -9n", *excluded, "-cf", archive, *members], cwd=directory, check=True)
 
 
+def invalid_objects() -> list[tuple[str, str, Json, Json]]:
+    """The collection, kind and spec of objects that Kubernetes rejects, and a valid patch of each spec."""
+    container = {"name": "main", "image": "app:1"}
+    template = {"metadata": {"labels": {"app": "a"}}, "spec": {"dnsPolicy": "None", "containers": [container]}}
+    deployment = {"replicas": 0, "selector": {"matchLabels": {"app": "a"}}, "template": template}
+    job = {"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}}
+    cron_job = {"schedule": "@daily", "timeZone": "Mars/Olympus", "jobTemplate": job}
+    parameters = {"parameters": {"apiGroup": "example.com", "kind": "Proxy", "name": "a"}}
+    return [
+        ("/apis/apps/v1/namespaces/invalid/deployments", "Deployment", deployment, {"minReadySeconds": 5}),
+        ("/apis/batch/v1/namespaces/invalid/cronjobs", "CronJob", cron_job, {"suspend": True}),
+        ("/api/v1/namespaces/invalid/resourcequotas", "ResourceQuota", {"hard": {"nonsense": "1"}}, {"hard": {"pods": "9"}}),
+        ("/apis/networking.k8s.io/v1/ingressclasses", "IngressClass", {"controller": "proxy"}, parameters),
+    ]
+
+
+def record_invalid_objects(bench: Bench, node: str, name: str) -> list[Json]:
+    """Only 0.6 and earlier releases accept them. They are created in the namespace `invalid`, with the label `set`."""
+    recorded = []
+    for collection, kind, spec, patch in invalid_objects():
+        api_version = re.sub(r"^/apis?/|(?<=v1)/.*", "", collection)
+        manifest = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "labels": {"set": name}}, "spec": spec}
+        status, body = bench.request(node, "POST", collection, json.dumps(manifest))
+        require(status == 201, f"the {kind} to be created: {body}")
+        recorded.append({"path": f"{collection}/{name}", "spec": spec, "patch": patch})
+    return recorded
+
+
 def record_backup(bench: Bench, release: Path) -> None:
     node, work = "1/skein", bench.work
     bench.unpack(release / "volumes.tar.gz")
@@ -58,13 +89,15 @@ def record_backup(bench: Bench, release: Path) -> None:
     kubectl(f"-n shop create configmap large --from-literal=value={LARGE_VALUE}")
     kubectl(f"-n shop create secret generic large --from-literal=value={LARGE_VALUE}")
     kubectl("-n shop create service clusterip web --tcp=80")
+    kubectl("create namespace invalid")
+    invalid = record_invalid_objects(bench, node, "restored")
     stdout(bench.cli(node, "user", "add", "ann", "--to", work))
     (work / "passphrase").write_text(f"{PASSPHRASE}\n")
     stdout(bench.cli(node, "backup", "--to", work / "backup", SKEIN_BACKUP_PASSPHRASE=PASSPHRASE))
     kinds = "configmaps,secrets,services,serviceaccounts,resourcequotas,networkpolicies,rolebindings"
     queries = (f"{kinds} -n shop", f"{kinds} -n ann", "deployments,persistentvolumeclaims -n default")
     items = [item for query in queries for item in json.loads(kubectl(f"get {query} -o json"))["items"]]
-    write_json(release / "backup.json", {"items": items})
+    write_json(release / "backup.json", {"items": items, "invalid": invalid})
     pack(release / "backup.tar.gz", work, "backup", "passphrase", "kc")
 
 

@@ -83,7 +83,8 @@ def check_recovery(bench: Bench, release: Path) -> None:
     bench.unpack(release / "apps.tar.gz")
     expected = json.loads((release / "recovery.json").read_text())
     damage(bench, expected["checksums"])
-    clock = apps.clock_at(json.loads((release / "apps.json").read_text())["packedAt"])
+    recorded = json.loads((release / "apps.json").read_text())
+    clock = apps.clock_at(recorded["packedAt"])
     if not (apps.start_cluster(bench, clock) and volumes.check_replicated(bench, HOME)):
         return
     check_checksums(bench, expected["checksums"])
@@ -94,4 +95,4 @@ def check_recovery(bench: Bench, release: Path) -> None:
         projects.check_project_snapshot(bench, HOME, expected["projectSnapshot"])
     check_migration(bench, expected["migration"])
     for line in lines(release / "requests.txt"):
-        check_request(bench, line)
+        check_request(bench, line.replace("OPERATION", recorded["trash"]["operation"]))

@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import invalid
 import store
 from bench import Bench, check, check_none, lines, listen_flags, poll
 
@@ -136,3 +137,4 @@ def check_backup(bench: Bench, release: Path) -> None:
     store.check_objects(bench, 1, release, before, "restored")
     expected = lines(release / "backup.txt")
     check_files(f"the {len(expected)} restored files are as they were", expected, files_of(bench, RESTORED))
+    invalid.check_objects(bench, RESTORED, json.loads((release / "backup.json").read_text()).get("invalid", []))
