@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
+use parking_lot::Mutex;
 use skein_executor::{Event, Reporter};
 
 use crate::progress;
@@ -25,10 +25,6 @@ struct Wait {
     printed: (String, Instant),
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn write_line(line: &str) {
     // Without stderr there is nobody to tell.
     let _ = writeln!(io::stderr(), "{}", printable(line));
@@ -36,7 +32,7 @@ fn write_line(line: &str) {
 
 /// Prints a line.
 pub(crate) fn note(line: impl Display) {
-    match &*lock(&WAIT) {
+    match &*WAIT.lock() {
         Some(wait) => wait.spinner.suspend(|| write_line(&line.to_string())),
         None => write_line(&line.to_string()),
     }
@@ -46,14 +42,14 @@ pub(crate) fn note(line: impl Display) {
 pub(crate) fn warn(what: impl Display) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let line = format!("warning: {what}");
-    if lock(&PRINTED).insert(line.clone()) {
+    if PRINTED.lock().insert(line.clone()) {
         note(line);
     }
 }
 
 /// Shows what is being waited for. An empty text ends the wait.
 pub(crate) fn show_progress(text: &str) {
-    let mut wait = lock(&WAIT);
+    let mut wait = WAIT.lock();
     if text.is_empty() {
         *wait = None;
         return;

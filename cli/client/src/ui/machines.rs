@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::Full;
@@ -11,6 +11,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::{HeaderMap, Method, Response, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use skein_status::Status;
 
 use crate::client::{ClientError, Protocol, Remote};
@@ -39,12 +40,12 @@ impl Machines {
     }
 
     pub(super) fn named(&self, name: &str) -> Option<Arc<Machine>> {
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.by_name.lock().get(name).cloned()
     }
 
     /// Takes in the machines' addresses. The credential goes only to a server that proves to be of this cluster.
     pub(super) fn learn(&self, status: &Status) {
-        let mut known = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.by_name.lock();
         let listed = status.machines.iter().filter_map(|machine| {
             let remote = self.first.remote.at(machine.api.parse().ok()?);
             let same = known.get(&machine.name).filter(|known| known.remote.server() == remote.server());

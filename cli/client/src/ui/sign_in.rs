@@ -3,8 +3,7 @@
 //! A link holds a code that works once and yields the key. The page sends that in a header. A cookie would also go to every other
 //! server on 127.0.0.1, and along with other sites' requests.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use subtle::ConstantTimeEq as _;
 
 use crate::failure::Failure;
@@ -25,13 +24,13 @@ impl SignIn {
 
     /// The link with the unused code. Browsers send no fragment to any server.
     pub(super) fn link(&self) -> String {
-        let code = self.code.lock().unwrap_or_else(PoisonError::into_inner);
+        let code = self.code.lock();
         format!("http://127.0.0.1:{}{}#code={code}", self.port, skein_web::files::ROOT)
     }
 
     /// The key for the right code, which is replaced by a new one.
     pub(super) fn redeem(&self, offered: &str) -> Option<&str> {
-        let mut code = self.code.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut code = self.code.lock();
         if !is_same(&code, offered) {
             return None;
         }

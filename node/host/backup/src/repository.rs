@@ -3,13 +3,14 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use crate::chunker::MAX_CHUNK_BYTES;
@@ -62,8 +63,7 @@ impl Storage {
     }
 
     fn store(&self, sends_checksums: bool) -> Result<Store> {
-        // A single insertion cannot be left half done.
-        let mut made = self.clients.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.clients.made.lock();
         Ok(match made.entry((self.retry, sends_checksums)) {
             Entry::Occupied(store) => store.get().clone(),
             Entry::Vacant(place) => place.insert(self.location.connect(self.retry, sends_checksums)?).clone(),

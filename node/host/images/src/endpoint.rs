@@ -31,7 +31,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::install::SHARED;
-use crate::service::{Images, lock};
+use crate::service::Images;
 use crate::{Body, Error, Result, Right, Rights};
 
 /// The endpoint's usual port on loopback.
@@ -251,7 +251,7 @@ impl Images {
             let reads = matches!(request.method().as_str(), "GET" | "HEAD");
             let is_for_engine = path == "/v2/" || path.starts_with(&format!("/v2/{SHARED}/"));
             let is_engine =
-                reads && is_for_engine && password.as_ref().is_some_and(|it| lock(&self.tokens).contains_key(it));
+                reads && is_for_engine && password.as_ref().is_some_and(|it| self.tokens.lock().contains_key(it));
             let user = match password {
                 Some(password) if !is_engine => self.config.cluster.admits(password).await,
                 _ => None,

@@ -9,9 +9,10 @@ mod requested;
 mod resolve;
 mod scope;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, join};
+use parking_lot::Mutex;
 use skein_model::runtime::reference::{DOCKER_HUB, Reference, image_group};
 use skein_model::runtime::{Login, PullPolicy};
 use skein_values::image::namespace_of;
@@ -22,7 +23,7 @@ use crate::oci::{Digest, architecture_of};
 use crate::progress::Progress;
 use crate::report::{Image, Pin, View};
 use crate::scope::{namespace_of_slot, not_yours};
-use crate::service::{Chosen, Images, Listed, lock};
+use crate::service::{Chosen, Images, Listed};
 use crate::{Credentials, EngineImage, Error, Result, Settings};
 
 /// A pod's request for an image.
@@ -88,7 +89,7 @@ struct Shown<'a>(&'a Images, Arc<Mutex<Progress>>);
 
 impl Drop for Shown<'_> {
     fn drop(&mut self) {
-        lock(&self.0.pulls).retain(|(.., progress)| !Arc::ptr_eq(progress, &self.1));
+        self.0.pulls.lock().retain(|(.., progress)| !Arc::ptr_eq(progress, &self.1));
     }
 }
 
@@ -112,7 +113,7 @@ impl Images {
             Some(Ok(job)) => job,
             Some(Err(error)) => return Some(Err(error)),
             None => {
-                lock(&self.chosen).remove(&key);
+                self.chosen.lock().remove(&key);
                 return None;
             }
         };
@@ -120,7 +121,7 @@ impl Images {
         if let Ok(Ensured { id: Some(id), .. }) = &ensured {
             // Under the pod's own reference the engine may have a shared image.
             let is_named = job.is_named(id) && job.image == request.image;
-            lock(&self.chosen).insert(key, Chosen { id: id.clone(), name: is_named.then(|| job.name.clone()) });
+            self.chosen.lock().insert(key, Chosen { id: id.clone(), name: is_named.then(|| job.name.clone()) });
         }
         Some(ensured)
     }
@@ -128,7 +129,7 @@ impl Images {
     /// The engine's id of the image that the pod of a slot starts from, if its reference may stand for another there.
     #[must_use]
     pub fn substitute(&self, slot: &str, image: &str) -> Option<String> {
-        let Chosen { id, name } = lock(&self.chosen).get(&(image_group(slot), image.to_owned())).cloned()?;
+        let Chosen { id, name } = self.chosen.lock().get(&(image_group(slot), image.to_owned())).cloned()?;
         let has_name = |name: String| self.listed_as(&id).is_some_and(|(image, _)| image.names.contains(&name));
         if name.is_some_and(has_name) { None } else { Some(id) }
     }
@@ -157,7 +158,7 @@ impl Images {
         };
         // An engine also takes an id, or its start, for a name.
         let is_foreign =
-            |(here, namespace): (&Listed, &str)| is_shared && lock(&self.kept).is_of_others(here, namespace);
+            |(here, namespace): (&Listed, &str)| is_shared && self.kept.lock().is_of_others(here, namespace);
         if here.as_ref().zip(namespace).is_some_and(is_foreign) {
             return Some(Err(not_yours(&request.image)));
         }
@@ -193,7 +194,7 @@ impl Images {
 
     /// Whether this node got a program for a slot's owner. Peers hand it pins also for pods that it does not run.
     fn has_fetched_for(&self, slot: &str, name: &str, program: &Digest) -> bool {
-        let (kept, owner) = (lock(&self.kept), image_group(slot));
+        let (kept, owner) = (self.kept.lock(), image_group(slot));
         let is_pinned = kept.pins.iter().any(|pin| pin.owner == owner && pin.image.program == *program);
         is_pinned && kept.fetched_as(program, name).is_some()
     }
@@ -213,8 +214,8 @@ impl Images {
 
     /// The image that this node has put into the engine for a name with a digest. No engine can be given such a name.
     fn listed_at_digest(&self, name: &str) -> Option<Listed> {
-        let listed = lock(&self.listed).clone();
-        let kept = lock(&self.kept);
+        let listed = self.listed.lock().clone();
+        let kept = self.kept.lock();
         listed.into_iter().find(|(_, program)| kept.sources.leads_to(name, program))
     }
 }
@@ -230,7 +231,7 @@ impl Job<'_> {
             return Ok(Ensured { id: Some(id), image: self.image.clone(), is_new, is_newly_named });
         }
         let images = self.images;
-        lock(&images.pulls).push((self.request.image.clone(), Instant::now(), self.origin.progress.clone()));
+        images.pulls.lock().push((self.request.image.clone(), Instant::now(), self.origin.progress.clone()));
         let _shown = Shown(images, self.origin.progress.clone());
         let _turn = images.pulling.acquire().await;
         let id = match Box::pin(self.install(&pin)).await {
@@ -252,14 +253,14 @@ impl Job<'_> {
             let is_anothers = !found.names.is_empty() && found.names.iter().all(is_foreign);
             image.fits(&found.config) && (image.health.is_some() || !is_anothers)
         };
-        let listed = lock(&self.images.listed);
+        let listed = self.images.listed.lock();
         let fitting = listed.iter().filter(|(found, program)| *program == image.program && may_stand_in(found));
         fitting.max_by_key(|(found, _)| found.names.contains(&self.name)).map(|(found, _)| found.id.clone())
     }
 
     /// What this node's engine has under the name.
     fn local(&self) -> Option<Image> {
-        let image = lock(&self.images.kept).image(self.here.as_ref()?, &self.name);
+        let image = self.images.kept.lock().image(self.here.as_ref()?, &self.name);
         let root =
             self.reference.digest.as_deref().filter(|_| !image.is_own).and_then(|digest| Digest::parse(digest).ok());
         Some(Image { root, ..image })
@@ -267,7 +268,7 @@ impl Job<'_> {
 
     /// Whether this node got an image under this name itself. Others were put into its engine by somebody else.
     fn has_fetched(&self, image: &Image) -> bool {
-        lock(&self.images.kept).fetched_as(&image.program, &self.name).is_some()
+        self.images.kept.lock().fetched_as(&image.program, &self.name).is_some()
     }
 
     /// Returns the image's id in the engine, if the node has one.
@@ -289,7 +290,7 @@ impl Job<'_> {
     fn may_ask_engine(&self, image: &Image, error: &Error) -> bool {
         // The next attempt goes on where this one ended. The engine would begin again.
         let is_paused =
-            matches!(error, Error::Unavailable(_) | Error::Missing(_)) && lock(&self.origin.progress).has_begun();
+            matches!(error, Error::Unavailable(_) | Error::Missing(_)) && self.origin.progress.lock().has_begun();
         !image.is_own && self.request.policy != PullPolicy::Never && !is_paused
     }
 
@@ -330,7 +331,7 @@ impl Job<'_> {
         let (found, program) = self.images.listed_as(&id).ok_or_else(removed)?;
         let (architecture, since_ms) = (architecture_of(&found.config), found.created_ms);
         let image = Image { program, architecture, is_own: false, since_ms, root: None, health: None };
-        lock(&self.images.kept).note_fetched(&self.name, &image);
+        self.images.kept.lock().note_fetched(&self.name, &image);
         Ok((id, image))
     }
 }

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use reqwest::Method;
 use skein_gossip::NodeId;
 use tokio::sync::watch;
@@ -17,7 +18,7 @@ use crate::oci::{DOCUMENT_BYTES, Descriptor, Digest, Manifest};
 use crate::peers::Request;
 use crate::progress::Progress;
 use crate::report::View;
-use crate::service::{Images, lock};
+use crate::service::Images;
 use crate::store::{MAX_MANIFESTS, Mark, Writer};
 use crate::upstream::Upstream;
 use crate::{Error, Result};
@@ -144,7 +145,7 @@ impl Images {
         for blob in blobs {
             let have = self.store.size(&blob.digest).unwrap_or(0);
             missing = missing.saturating_add(blob.limit.saturating_sub(have));
-            lock(&origin.progress).expect(&blob.digest, have, blob.limit);
+            origin.progress.lock().expect(&blob.digest, have, blob.limit);
             fetches.push(self.fetch(origin, blob));
         }
         if missing > 0 {
@@ -163,7 +164,7 @@ impl Images {
         let Some(mut arrival) = self.arrival(origin, request) else { return Ok(()) };
         loop {
             let now = arrival.borrow_and_update().clone();
-            lock(&origin.progress).arrived(&digest, now.have, &now.from);
+            origin.progress.lock().arrived(&digest, now.have, &now.from);
             if let Some(end) = now.end {
                 return end;
             }
@@ -173,7 +174,7 @@ impl Images {
 
     /// Joins or begins a download; `None`: the blob is here.
     fn arrival(self: &Arc<Self>, origin: &Origin, request: FetchRequest) -> Option<watch::Receiver<Arrival>> {
-        let mut arrivals = lock(&self.arrivals);
+        let mut arrivals = self.arrivals.lock();
         if let Some(arrival) = arrivals.get(&request.digest) {
             return Some(arrival.clone());
         }
@@ -185,7 +186,7 @@ impl Images {
         let (images, origin) = (self.clone(), origin.clone());
         tokio::spawn(async move {
             let end = Box::pin(images.download(&origin, &request, &sender)).await;
-            lock(&images.arrivals).remove(&request.digest);
+            images.arrivals.lock().remove(&request.digest);
             sender.send_modify(|arrival| arrival.end = Some(end));
         });
         Some(arrival)

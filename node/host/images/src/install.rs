@@ -16,7 +16,7 @@ use crate::fetch::{FetchRequest, Origin};
 use crate::oci::{Descriptor, Digest, architecture_of};
 use crate::peers::Request;
 use crate::report::{Pin, View};
-use crate::service::{Images, Listed, lock};
+use crate::service::{Images, Listed};
 use crate::store::random_name;
 use crate::{Engine, Error, Result, Shortage, archive, choice};
 
@@ -59,7 +59,7 @@ struct Token<'a>(&'a Images, String);
 
 impl Drop for Token<'_> {
     fn drop(&mut self) {
-        lock(&self.0.tokens).remove(&self.1);
+        self.0.tokens.lock().remove(&self.1);
     }
 }
 
@@ -205,7 +205,7 @@ impl Images {
     async fn pull_from_endpoint(&self, engine: &dyn Engine, manifest: &Digest, promise: Promise) -> Result<Installed> {
         let server = self.address.get().ok_or_else(|| Error::Engine("this node's registry has no port".to_owned()))?;
         let token = Token(self, random_name()?);
-        lock(&self.tokens).insert(token.1.clone(), promise);
+        self.tokens.lock().insert(token.1.clone(), promise);
         let (username, password) = ("skein".to_owned(), token.1.clone());
         let login = Login { server: server.to_string(), username, password, identity_token: String::new() };
         let name = format!("{server}/{SHARED}@{manifest}");
@@ -229,13 +229,13 @@ impl Images {
     fn layers_in_engine(&self, config: &Value) -> usize {
         let common =
             |(image, _): &Listed| layers(config).zip(layers(&image.config)).take_while(|(a, b)| a == b).count();
-        lock(&self.listed).iter().map(common).max().unwrap_or(0)
+        self.listed.lock().iter().map(common).max().unwrap_or(0)
     }
 
     /// Stores a program of the engine, once for all who ask.
     pub(crate) async fn export(&self, program: &Digest) -> Result<Digest> {
         let (_turn, _in_use) = (self.exporting.lock().await, self.in_use.read().await);
-        let mut held = lock(&self.kept).held.clone();
+        let mut held = self.kept.lock().held.clone();
         held.retain(|_, held| held.as_ref() == Some(program));
         if let Some((root, _)) = held.pop_first()
             && self.store.tree(&root).await.is_ok()
@@ -274,7 +274,7 @@ impl Images {
         } else {
             (top.architectures(), None)
         };
-        lock(&self.resolved).insert(name.to_owned(), (Instant::now(), architectures.clone()));
+        self.resolved.lock().insert(name.to_owned(), (Instant::now(), architectures.clone()));
         self.news.notify_one();
         found.ok_or_else(|| foreign(&architectures, wanted))
     }

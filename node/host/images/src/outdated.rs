@@ -22,7 +22,7 @@ use crate::fetch::Origin;
 use crate::oci::{Digest, program_of};
 use crate::report::{Image, View};
 use crate::scope::Bonds;
-use crate::service::{Images, lock};
+use crate::service::Images;
 use crate::upstream::Upstream;
 use crate::{Credentials, Error, Result};
 
@@ -128,7 +128,7 @@ impl Images {
         });
         // A container that is older than a renewal may run the image of the pin before.
         let pinned = winner(pins).filter(|pin| pin.renewed_ms <= container.started_ms).map(|pin| pin.image.clone());
-        let listed = self.listed_as(&container.image_id).map(|listed| lock(&self.kept).image(&listed, name));
+        let listed = self.listed_as(&container.image_id).map(|listed| self.kept.lock().image(&listed, name));
         let image = match (pinned, listed) {
             (Some(pinned), Some(listed)) if pinned.program != listed.program => {
                 Some(Image { is_own: pinned.is_own, ..listed })

@@ -29,7 +29,7 @@ use crate::choice::winner;
 use crate::fetch::{Origin, Sink};
 use crate::oci::Digest;
 use crate::report::{Pin, View};
-use crate::service::{Images, lock};
+use crate::service::Images;
 use crate::store::{MARK_BYTES, Mark, PART_BYTES, rest_of_part};
 use crate::{Error, Result, Stream};
 
@@ -136,7 +136,7 @@ impl Images {
     pub(crate) async fn join(&self, view: &View, digest: &Digest, failed: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let request = Request::Join { digest: digest.clone(), failed: failed.clone() };
         let before = self.ask_first(view, digest.hex(), &request).await;
-        before.unwrap_or_else(|| lock(&self.tracker).join(digest, view.me, failed))
+        before.unwrap_or_else(|| self.tracker.lock().join(digest, view.me, failed))
     }
 
     /// Proposes a pin, and returns the one that counts. Pods that start at the same moment ask the same node.
@@ -147,7 +147,7 @@ impl Images {
     }
 
     fn decide(&self, view: &View, proposed: Pin) -> Pin {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         let known = winner(view.pins().chain(&kept.pins).filter(|pin| pin.rivals(&proposed)));
         let pin = known.filter(|known| !known.is_older_than(proposed.renewed_ms)).cloned().unwrap_or(proposed);
         kept.adopt(&pin);
@@ -204,7 +204,7 @@ impl Images {
                 json!(self.decide(&view, *pin))
             }
             Request::Join { digest, failed } => {
-                let before = lock(&self.tracker).join(&digest, peer, &failed);
+                let before = self.tracker.lock().join(&digest, peer, &failed);
                 json!(before)
             }
             Request::Check(digest) => self.store.check(&digest).await.map(|_| Value::Null)?,
@@ -221,14 +221,14 @@ impl Images {
     }
 
     async fn send_blob(&self, stream: &mut Stream, digest: &Digest, offset: u64, may_follow: bool) -> io::Result<()> {
-        let mut arriving = lock(&self.arrivals).get(digest).filter(|_| may_follow).cloned();
+        let mut arriving = self.arrivals.lock().get(digest).filter(|_| may_follow).cloned();
         let mut sent = offset;
         while let Some(arrival) = arriving.as_mut() {
             let now = arrival.borrow_and_update().clone();
             if now.end.is_some() {
                 break;
             }
-            let marks = marks_from(&lock(&now.marks), sent);
+            let marks = marks_from(&now.marks.lock(), sent);
             if marks.is_empty() {
                 write_frame(stream, 0, &[]).await?;
             } else if let Ok(file) = open_at(&now.path, sent).await {

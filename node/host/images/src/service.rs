@@ -5,9 +5,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skein_folders::{AtomicFile, Durability};
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
@@ -125,11 +126,6 @@ impl std::fmt::Debug for Images {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Images").field("dir", &self.config.dir).finish_non_exhaustive()
     }
-}
-
-/// No change under these locks can be left half done.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) fn now_ms() -> u64 {
@@ -266,14 +262,14 @@ impl Images {
     /// How far each pull is, by the image's name as it was asked for.
     #[must_use]
     pub fn progress(&self) -> BTreeMap<String, String> {
-        let describe = |(name, begun, progress): &Pull| (name.clone(), lock(progress).describe(begun.elapsed()));
-        lock(&self.pulls).iter().map(describe).collect()
+        let describe = |(name, begun, progress): &Pull| (name.clone(), progress.lock().describe(begun.elapsed()));
+        self.pulls.lock().iter().map(describe).collect()
     }
 
     /// What needs a look, each as a sentence.
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
-        lock(&self.faults).clone()
+        self.faults.lock().clone()
     }
 
     /// The names of the images that would be lost with one machine, until their copies are made.
@@ -298,8 +294,8 @@ impl Images {
     }
 
     pub(crate) fn report(&self) -> Report {
-        let listed = lock(&self.listed).clone();
-        let kept = lock(&self.kept);
+        let listed = self.listed.lock().clone();
+        let kept = self.kept.lock();
         let mut named = Vec::new();
         for one in &listed {
             for name in one.0.names.iter().filter(|name| !name.contains('@') && !is_interim(name)) {
@@ -339,21 +335,21 @@ impl Images {
             self.sync_sources(&**engine, &programs(&listed)).await;
         }
         for (image, program) in &mut listed {
-            image.pulled_from.extend(lock(&self.kept).sources.repositories(program).cloned());
+            image.pulled_from.extend(self.kept.lock().sources.repositories(program).cloned());
         }
-        *lock(&self.listed) = listed;
+        *self.listed.lock() = listed;
         self.news.notify_one();
         *begun = Some(now);
         Ok(())
     }
 
     pub(crate) fn listed_as(&self, id: &str) -> Option<Listed> {
-        lock(&self.listed).iter().find(|(image, _)| image.id == id).cloned()
+        self.listed.lock().iter().find(|(image, _)| image.id == id).cloned()
     }
 
     /// The engine's image of a program; of several, the one with this name.
     pub(crate) fn in_engine(&self, program: &Digest, name: &str) -> Option<EngineImage> {
-        let listed = lock(&self.listed);
+        let listed = self.listed.lock();
         let fitting = listed.iter().filter(|(_, own)| own == program);
         fitting.max_by_key(|(image, _)| image.names.contains(name)).map(|(image, _)| image.clone())
     }
@@ -368,15 +364,15 @@ impl Images {
         };
         let config = config.and_then(|bytes| serde_json::from_slice::<serde_json::Value>(&bytes).ok());
         let program = config.filter(|config| config["rootfs"].is_object()).map(|config| program_of(&config));
-        lock(&self.kept).held.insert(root.clone(), program);
-        lock(&self.unneeded).remove(root);
+        self.kept.lock().held.insert(root.clone(), program);
+        self.unneeded.lock().remove(root);
         self.news.notify_one();
         self.save().await
     }
 
     /// Takes a pin, and what is known of the logins for its image, which must outlast the node that first pulled it.
     pub(crate) fn adopt(&self, view: &View, pin: &Pin) {
-        let (mut kept, repository) = (lock(&self.kept), repository(&pin.name));
+        let (mut kept, repository) = (self.kept.lock(), repository(&pin.name));
         kept.adopt(pin);
         for grant in grants(view, repository) {
             kept.grant(repository, grant.clone());
@@ -387,7 +383,7 @@ impl Images {
     /// Writes what is kept, if it has changed.
     pub(crate) async fn save(&self) -> Result<()> {
         let mut saved = self.saved.lock().await;
-        let kept = lock(&self.kept).clone();
+        let kept = self.kept.lock().clone();
         if kept != *saved {
             tokio::fs::create_dir_all(&self.config.dir).await?;
             let file = AtomicFile::new(self.config.dir.join(FILE), Durability::Consistent);
@@ -399,7 +395,7 @@ impl Images {
     }
 
     pub(crate) fn pause(&self, key: String, writer: Writer) -> Result<()> {
-        let mut paused = lock(&self.paused);
+        let mut paused = self.paused.lock();
         if paused.len() >= MAX_PAUSED {
             return Err(Error::Unavailable(format!("{MAX_PAUSED} blobs are unfinished on this node; try again later")));
         }
@@ -408,6 +404,6 @@ impl Images {
     }
 
     pub(crate) fn resume(&self, key: &str) -> Option<Writer> {
-        lock(&self.paused).remove(key).map(|(_, writer)| writer)
+        self.paused.lock().remove(key).map(|(_, writer)| writer)
     }
 }

@@ -15,7 +15,7 @@ use crate::Engine;
 use crate::choice::repository;
 use crate::oci::Digest;
 use crate::report::Image;
-use crate::service::{Images, lock};
+use crate::service::Images;
 
 /// The copy's file.
 const FILE: &str = "skein-pulls.json";
@@ -114,9 +114,9 @@ impl Images {
             Err(error) => return Err(error),
         };
         let mut all = copy.clone();
-        all.merge(&lock(&self.kept).sources);
+        all.merge(&self.kept.lock().sources);
         all.retain(programs);
-        lock(&self.kept).sources.merge(&all);
+        self.kept.lock().sources.merge(&all);
         if all != copy {
             let (file, content) = (AtomicFile::new(file, Durability::None), serde_json::json!(all).to_string());
             tokio::task::spawn_blocking(move || file.write(content)).await??;

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use skein_model::runtime::garbage::Disk;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::oci::{DOCUMENT_BYTES, Digest, Manifest};
-use crate::service::lock;
 use crate::{Error, Result, disk_space};
 
 /// After how many bytes a writer flushes. One flush of gigabytes would hold up those of the state and of volumes.
@@ -106,7 +106,7 @@ impl Store {
 
     pub(crate) fn disk(&self) -> Option<Disk> {
         #[cfg(test)]
-        if let Some(disk) = *lock(&self.test_disk) {
+        if let Some(disk) = *self.test_disk.lock() {
             return Some(disk);
         }
         let found = self.dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok())?;
@@ -279,7 +279,7 @@ impl Writer {
         self.file.write_all(bytes).await?;
         self.file.flush().await?;
         self.len += bytes.len() as u64;
-        lock(&self.marks).extend(marks);
+        self.marks.lock().extend(marks);
         if self.len - self.flushed >= FLUSH_BYTES {
             self.file.sync_data().await?;
             self.flushed = self.len;
@@ -296,7 +296,7 @@ impl Writer {
         if self.digest() != *digest {
             return Err(Error::Corrupt(digest.clone()));
         }
-        let marks = lock(&self.marks).clone();
+        let marks = self.marks.lock().clone();
         self.store.write_marks(digest, marks, &self.hasher, self.len).await?;
         self.file.sync_all().await?;
         tokio::fs::rename(&self.path, self.store.path(digest)).await?;

@@ -12,14 +12,15 @@ mod registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use hyper::Method;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::NodeId;
@@ -28,7 +29,6 @@ use skein_model::runtime::{Login, PullPolicy};
 use skein_model::slot::SLOT_KIND;
 
 use crate::oci::{self, Manifest};
-use crate::service::lock;
 use crate::upstream::Upstream;
 use crate::{Body, Cluster, Config, Digest, Engine, EngineImage, Images, Notice, Peer, Result, Settings, Stream};
 use crate::{Credentials, ImageRequest, Right, Rights, Tag, View};
@@ -123,7 +123,7 @@ struct FakeEngine {
 
 impl FakeEngine {
     fn build(&self, name: &str, tagged_ms: u64, sample: &Sample) {
-        lock(&self.images).insert(name.to_owned(), (tagged_ms, sample.clone()));
+        self.images.lock().insert(name.to_owned(), (tagged_ms, sample.clone()));
     }
 }
 
@@ -143,7 +143,7 @@ impl Engine for FakeEngine {
             config: serde_json::from_slice(&sample.config).unwrap(),
         };
         let mut all: BTreeMap<String, EngineImage> = BTreeMap::new();
-        for image in lock(&self.images).iter().map(listed) {
+        for image in self.images.lock().iter().map(listed) {
             all.entry(image.id.clone()).or_insert_with(|| image.clone()).names.extend(image.names.clone());
         }
         ready(Ok(all.into_values().collect())).boxed()
@@ -154,14 +154,14 @@ impl Engine for FakeEngine {
     }
 
     fn id<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>> {
-        let images = lock(&self.images);
+        let images = self.images.lock();
         let by_id = || images.values().map(|(_, sample)| sample.id()).find(|id| id == image);
         let id = images.get(image).map(|(_, sample)| sample.id()).or_else(by_id);
         ready(id).boxed()
     }
 
     fn folder(&self) -> BoxFuture<'_, Option<PathBuf>> {
-        ready(lock(&self.folder).clone()).boxed()
+        ready(self.folder.lock().clone()).boxed()
     }
 
     fn load(&self, archive: Body) -> BoxFuture<'_, Result<(), String>> {
@@ -179,7 +179,7 @@ impl Engine for FakeEngine {
     }
 
     fn export<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Body, String>> {
-        let saved = lock(&self.images).values().find(|(_, sample)| sample.id() == id).map(|(_, sample)| sample.saved());
+        let saved = self.images.lock().values().find(|(_, sample)| sample.id() == id).map(|(_, sample)| sample.saved());
         ready(saved.map(body).ok_or_else(|| "no such image".to_owned())).boxed()
     }
 
@@ -207,21 +207,21 @@ impl Engine for FakeEngine {
     }
 
     fn logins<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Credentials> {
-        ready(lock(&self.logins).clone()).boxed()
+        ready(self.logins.lock().clone()).boxed()
     }
 
     fn mirrors(&self) -> BoxFuture<'_, Vec<String>> {
-        ready(lock(&self.mirrors).clone()).boxed()
+        ready(self.mirrors.lock().clone()).boxed()
     }
 
     fn tag<'a>(&'a self, id: &'a str, name: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        let (tagged_ms, sample) = lock(&self.images).values().find(|(_, sample)| sample.id() == id).cloned().unwrap();
+        let (tagged_ms, sample) = self.images.lock().values().find(|(_, sample)| sample.id() == id).cloned().unwrap();
         self.build(name, tagged_ms, &sample);
         ready(Ok(())).boxed()
     }
 
     fn rename<'a>(&'a self, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        let (tagged_ms, sample) = lock(&self.images).remove(from).unwrap();
+        let (tagged_ms, sample) = self.images.lock().remove(from).unwrap();
         self.build(to, tagged_ms, &sample);
         ready(Ok(())).boxed()
     }
@@ -247,14 +247,14 @@ struct Member(Arc<World>, NodeId);
 impl Cluster for Member {
     fn view(&self) -> BoxFuture<'_, Option<View>> {
         let (mut peers, mut absent) = (BTreeMap::new(), Vec::new());
-        for (id, images) in lock(&self.0.nodes).iter() {
-            if lock(&self.0.down).contains(id) {
+        for (id, images) in self.0.nodes.lock().iter() {
+            if self.0.down.lock().contains(id) {
                 absent.push(images.report());
             } else {
                 peers.insert(*id, Peer { name: format!("h{}", id.0[0]), site: String::new(), report: images.report() });
             }
         }
-        let (members, tags) = (peers.len() + absent.len(), lock(&self.0.tags).clone());
+        let (members, tags) = (peers.len() + absent.len(), self.0.tags.lock().clone());
         let (architecture, settings) = ("amd64".to_owned(), Settings::default());
         ready(Some(View { me: self.1, architecture, peers, absent, members, tags, has_own_images: true, settings }))
             .boxed()
@@ -277,14 +277,14 @@ impl Cluster for Member {
     }
 
     fn earlier_images(&self, _: String) -> BoxFuture<'_, Option<String>> {
-        ready(lock(&self.0.earlier).clone()).boxed()
+        ready(self.0.earlier.lock().clone()).boxed()
     }
 
     fn open(&self, peer: NodeId) -> BoxFuture<'_, io::Result<Stream>> {
         self.0.streams.fetch_add(1, Ordering::Relaxed);
         let (ours, theirs) = tokio::io::duplex(64 << 10);
-        if !lock(&self.0.down).contains(&peer) {
-            let images = lock(&self.0.nodes)[&peer].clone();
+        if !self.0.down.lock().contains(&peer) {
+            let images = self.0.nodes.lock()[&peer].clone();
             tokio::spawn(images.serve_peer(self.1, Box::pin(theirs)));
         }
         ready(Ok(Box::pin(ours) as Stream)).boxed()
@@ -295,8 +295,8 @@ impl Cluster for Member {
         edits: BTreeMap<String, Option<Tag>>,
         author: Option<crate::Author>,
     ) -> BoxFuture<'_, Result<(), String>> {
-        *lock(&self.0.author) = author;
-        let mut tags = lock(&self.0.tags);
+        *self.0.author.lock() = author;
+        let mut tags = self.0.tags.lock();
         tags.retain(|name, _| !edits.contains_key(name));
         tags.extend(edits.into_iter().filter_map(|(name, tag)| Some((name, tag?))));
         ready(Ok(())).boxed()
@@ -307,7 +307,7 @@ impl Cluster for Member {
     }
 
     fn tell(&self, _: String, notice: Notice) -> BoxFuture<'_, ()> {
-        lock(&self.0.notices).push(notice);
+        self.0.notices.lock().push(notice);
         ready(()).boxed()
     }
 }
@@ -353,7 +353,7 @@ impl Node {
             cluster: Arc::new(Member(world.clone(), id)),
             engine: Some(engine.clone()),
         });
-        lock(&world.nodes).insert(id, images.clone());
+        world.nodes.lock().insert(id, images.clone());
         let listening = images.clone();
         tokio::spawn(async move { listening.listen().await });
         while images.address.get().is_none() {

@@ -12,7 +12,7 @@ use crate::fetch::Origin;
 use crate::oci::Digest;
 use crate::plan::{self, Need};
 use crate::report::View;
-use crate::service::{Images, lock, now_ms, programs};
+use crate::service::{Images, now_ms, programs};
 use crate::{Error, Notice, Result, choice};
 
 /// How often pins and copies are counted. Changes made here are reported at once.
@@ -92,13 +92,13 @@ impl Images {
 
     /// `None` also if this node has nothing that depends on them.
     async fn live_owners(&self) -> Option<BTreeSet<String>> {
-        let is_idle = self.owners().is_empty() && lock(&self.kept).held.is_empty();
+        let is_idle = self.owners().is_empty() && self.kept.lock().held.is_empty();
         if is_idle { None } else { self.config.cluster.owners().await }
     }
 
     fn owners(&self) -> BTreeSet<String> {
-        let mut owners: BTreeSet<String> = lock(&self.kept).pins.iter().map(|pin| pin.owner.clone()).collect();
-        owners.extend(lock(&self.chosen).keys().map(|(owner, _)| owner.clone()));
+        let mut owners: BTreeSet<String> = self.kept.lock().pins.iter().map(|pin| pin.owner.clone()).collect();
+        owners.extend(self.chosen.lock().keys().map(|(owner, _)| owner.clone()));
         owners
     }
 
@@ -106,8 +106,8 @@ impl Images {
         let mut gone: BTreeSet<String> = self.owners().difference(live).cloned().collect();
         gone_since.retain(|owner, _| gone.contains(owner));
         gone.retain(|owner| gone_since.entry(owner.clone()).or_insert_with(Instant::now).elapsed() > PIN_GRACE);
-        lock(&self.kept).retire(|pin| gone.contains(&pin.owner), now_ms());
-        lock(&self.chosen).retain(|(owner, _), _| !gone.contains(owner));
+        self.kept.lock().retire(|pin| gone.contains(&pin.owner), now_ms());
+        self.chosen.lock().retain(|(owner, _), _| !gone.contains(owner));
     }
 
     /// Takes the pins of the programs in the store. A second copy must still be needed when the first is lost with its pins.
@@ -120,7 +120,7 @@ impl Images {
 
     async fn tell_progress(&self) {
         let mut slow = self.progress();
-        slow.retain(|image, _| lock(&self.pulls).iter().any(|pull| pull.0 == *image && pull.1.elapsed() >= ROUND));
+        slow.retain(|image, _| self.pulls.lock().iter().any(|pull| pull.0 == *image && pull.1.elapsed() >= ROUND));
         for (image, progress) in slow {
             let message = format!("Pulling image \"{image}\": {progress}");
             self.config.cluster.tell(image, Notice::Progress(message)).await;
@@ -143,7 +143,7 @@ impl Images {
     /// Gives up the pins that have lost, and returns what the scheduler must know.
     fn settle(&self, view: &View) -> BTreeMap<String, BTreeSet<String>> {
         let pinned: BTreeSet<String> = {
-            let mut kept = lock(&self.kept);
+            let mut kept = self.kept.lock();
             for pin in view.pins() {
                 if kept.pins.iter().any(|own| own.rivals(pin)) {
                     kept.adopt(pin);
@@ -151,7 +151,7 @@ impl Images {
             }
             kept.pins.iter().map(|pin| pin.name.clone()).collect()
         };
-        let mut resolved = lock(&self.resolved);
+        let mut resolved = self.resolved.lock();
         resolved.retain(|name, (at, _)| pinned.contains(name) || at.elapsed() < RESOLVED_GRACE);
         let mut known: BTreeMap<String, BTreeSet<String>> =
             resolved.iter().map(|(name, (_, known))| (name.clone(), known.clone())).collect();
@@ -186,7 +186,7 @@ impl Images {
                 faults.extend(fault.filter(|_| waited >= TURN));
             }
             faults.truncate(MAX_FAULTS);
-            *lock(&self.faults) = faults;
+            *self.faults.lock() = faults;
         }
     }
 
@@ -219,7 +219,7 @@ impl Images {
     async fn collect(&self) {
         loop {
             sleep(COLLECT_EVERY).await;
-            lock(&self.paused).retain(|_, (since, _)| since.elapsed() < IDLE);
+            self.paused.lock().retain(|_, (since, _)| since.elapsed() < IDLE);
             let Some(view) = self.view().await else { continue };
             if let Err(error) = self.collect_once(&view).await {
                 tracing::warn!(%error, "unused images cannot be removed");
@@ -231,7 +231,7 @@ impl Images {
     pub(crate) async fn collect_once(&self, view: &View) -> Result<()> {
         let Ok(_alone) = self.in_use.try_write() else { return Ok(()) };
         let is_full = self.store.disk().is_some_and(|disk| disk.is_full());
-        let held = lock(&self.kept).held.clone();
+        let held = self.kept.lock().held.clone();
         let mut keep: BTreeSet<Digest> = view.tags.values().map(|tag| tag.digest.clone()).collect();
         for (root, program) in held {
             let is_for_undo = !is_full && view.may_want_back(program.as_ref(), now_ms());
@@ -256,7 +256,7 @@ impl Images {
 
     /// Whether a manifest has been spare for long enough. A tag may be on its way, or be put back.
     fn is_due(&self, root: &Digest, is_spare: bool, is_full: bool) -> bool {
-        let mut unneeded = lock(&self.unneeded);
+        let mut unneeded = self.unneeded.lock();
         if !is_spare {
             unneeded.remove(root);
             return false;
@@ -265,15 +265,15 @@ impl Images {
     }
 
     fn release(&self, root: &Digest) {
-        lock(&self.kept).held.remove(root);
-        lock(&self.unneeded).remove(root);
+        self.kept.lock().held.remove(root);
+        self.unneeded.lock().remove(root);
     }
 
     /// Forgets where the images came from that the engine no longer has. An empty list may be that of an engine that is down.
     fn forget_removed(&self) {
-        let programs = programs(&lock(&self.listed));
+        let programs = programs(&self.listed.lock());
         if !programs.is_empty() {
-            let mut kept = lock(&self.kept);
+            let mut kept = self.kept.lock();
             kept.fetched.retain(|program, _| programs.contains(program));
             kept.sources.retain(&programs);
         }
@@ -281,7 +281,7 @@ impl Images {
 
     /// Whether this node has parts of a manifest of which nobody has a whole copy.
     fn has_last_remains(&self, view: &View, root: &Digest) -> bool {
-        let is_held = lock(&self.kept).held.contains_key(root) || view.holders(root).iter().any(|id| *id != view.me);
+        let is_held = self.kept.lock().held.contains_key(root) || view.holders(root).iter().any(|id| *id != view.me);
         !is_held && self.store.size(root).is_some()
     }
 }

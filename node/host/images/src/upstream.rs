@@ -4,11 +4,12 @@
 //! origin, or from HTTPS to plain HTTP. Tags are resolved by HEAD, which Docker Hub does not count as a pull.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
+use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, Method, RequestBuilder, Response, Url};
 use serde_json::Value;
@@ -17,7 +18,6 @@ use skein_model::runtime::reference::Reference;
 use tokio::time::timeout;
 
 use crate::oci::{DOCUMENT_BYTES, Digest, KINDS};
-use crate::service::lock;
 use crate::settings::Settings;
 use crate::{Error, Result};
 
@@ -86,7 +86,7 @@ impl Upstream {
         for _ in 0..MAX_REQUESTS {
             let is_own = url.origin() == first.origin();
             let mut request = self.client(&url)?.request(method.clone(), url.clone()).header(ACCEPT, KINDS.join(", "));
-            let session = lock(&self.sessions).get(base).cloned();
+            let session = self.sessions.lock().get(base).cloned();
             if let Some(session) = session.filter(|_| is_own) {
                 request = request.header(AUTHORIZATION, session);
             }
@@ -103,7 +103,7 @@ impl Upstream {
                 401 if is_own && !has_signed_in => {
                     let challenge = header(&response, WWW_AUTHENTICATE.as_str()).unwrap_or("").to_owned();
                     let session = self.sign_in(&challenge, login, &first).await?;
-                    lock(&self.sessions).insert(base.to_owned(), session);
+                    self.sessions.lock().insert(base.to_owned(), session);
                     has_signed_in = true;
                 }
                 429 => {

@@ -1,11 +1,12 @@
 //! The bodies that pass through the proxy. None is buffered.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, hyper::Error>>>;
@@ -36,7 +37,7 @@ impl Upload {
 
     /// The body for another attempt. `None`: an earlier one has begun to read it.
     pub(crate) fn lend(&self) -> Option<Upload> {
-        let is_there = |shared: &Arc<Mutex<_>>| Option::is_some(&shared.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_there = |shared: &Arc<Mutex<_>>| Option::is_some(&shared.lock());
         let lent = || Upload { shared: self.shared.clone(), taken: None, size: self.size };
         self.shared.as_ref().is_none_or(is_there).then(lent)
     }
@@ -48,7 +49,7 @@ impl Body for Upload {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         if let Some(shared) = self.shared.take() {
-            self.taken = shared.lock().unwrap_or_else(PoisonError::into_inner).take();
+            self.taken = shared.lock().take();
         }
         self.taken.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx))
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use skein_netplan::endpoints::NameIn;
@@ -23,17 +24,13 @@ const VISIT_REMEMBERED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(crate) struct Visits(Arc<Mutex<BTreeMap<NameIn, Instant>>>);
 
 impl Visits {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NameIn, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Forgets the old ones, and those of Ingresses that the internet no longer reaches by a private name.
     pub(crate) fn retain(&self, is_open: impl Fn(&NameIn) -> bool) {
-        self.lock().retain(|ingress, at| is_open(ingress) && at.elapsed() < VISIT_REMEMBERED_FOR);
+        self.0.lock().retain(|ingress, at| is_open(ingress) && at.elapsed() < VISIT_REMEMBERED_FOR);
     }
 
     pub(crate) fn ingresses(&self) -> Vec<NameIn> {
-        self.lock().keys().cloned().collect()
+        self.0.lock().keys().cloned().collect()
     }
 }
 
@@ -60,7 +57,7 @@ impl Config {
         }
         let is_offered = route.audience.includes_internet(self.is_guarded);
         if is_offered && route.options.admits(client) {
-            self.visits.lock().insert(route.ingress.clone(), Instant::now());
+            self.visits.0.lock().insert(route.ingress.clone(), Instant::now());
         }
         is_offered
     }
@@ -84,11 +81,11 @@ pub(crate) struct CurrentConfig(RwLock<Arc<Config>>);
 
 impl CurrentConfig {
     pub(crate) fn get(&self) -> Arc<Config> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     pub(crate) fn set(&self, config: Config) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+        *self.0.write() = Arc::new(config);
     }
 }
 

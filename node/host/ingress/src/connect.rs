@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, ToSocketAddrs as _};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
@@ -139,7 +140,7 @@ pub(crate) struct Names(Mutex<DnsCache>);
 impl Names {
     /// Those IPv4 addresses of a host that an Ingress may reach; perhaps none.
     pub(crate) async fn resolve(&self, place: &(Arc<str>, u16)) -> io::Result<Vec<SocketAddrV4>> {
-        let cache = self.known().get(place).cloned();
+        let cache = self.0.lock().get(place).cloned();
         if let Some((_, addresses)) = cache.filter(|(since, _)| since.elapsed() < NAME_LIFETIME) {
             return Ok(addresses);
         }
@@ -151,16 +152,12 @@ impl Names {
             _ => None,
         });
         let addresses: Vec<SocketAddrV4> = allowed.collect();
-        let mut cache = self.known();
+        let mut cache = self.0.lock();
         if cache.len() >= MAX_NAMES {
             cache.clear();
         }
         cache.insert(place.clone(), (Instant::now(), addresses.clone()));
         Ok(addresses)
-    }
-
-    fn known(&self) -> MutexGuard<'_, DnsCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

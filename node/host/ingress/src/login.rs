@@ -1,11 +1,12 @@
 //! Basic authentication (RFC 7617) against the password hashes that `htpasswd` and `openssl passwd` make.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
 use serde_json::Value;
 use skein_netplan::ingress::{Login, NOT_SERVED};
 use subtle::ConstantTimeEq as _;
@@ -117,7 +118,7 @@ impl Users {
     pub(crate) async fn admit(&self, header: Option<&HeaderValue>) -> bool {
         let Some(header) = header.filter(|header| header.len() <= MAX_HEADER_BYTES) else { return false };
         let digest = <sha2::Sha256 as sha2::Digest>::digest(header.as_bytes()).to_vec();
-        if self.remembered().contains(&digest) {
+        if self.remembered.lock().contains(&digest) {
             return true;
         }
         let Some((user, password)) = credentials(header) else { return false };
@@ -125,17 +126,13 @@ impl Users {
         let Ok(_place) = WAITING.try_acquire() else { return false };
         let is_right = matches!(blocking(&HASHING, move || hash.is_of(&password)).await, Ok(true));
         if is_right {
-            let mut remembered = self.remembered();
+            let mut remembered = self.remembered.lock();
             if remembered.len() >= MAX_REMEMBERED {
                 remembered.clear();
             }
             remembered.insert(digest);
         }
         is_right
-    }
-
-    fn remembered(&self) -> MutexGuard<'_, BTreeSet<Vec<u8>>> {
-        self.remembered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -13,6 +13,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::client::conn::{TrySendError, http2};
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::body::Upload;
@@ -81,7 +82,7 @@ impl Pool {
     }
 
     async fn send_http2(&self, target: &Target, mut request: Request<Upload>) -> Result<Response<Incoming>, Failure> {
-        let known = lock(&self.shared).get_mut(target).map(|shared| {
+        let known = self.shared.lock().get_mut(target).map(|shared| {
             shared.was_used = true;
             shared.sender.clone()
         });
@@ -92,7 +93,7 @@ impl Pool {
             };
         }
         let mut sender = connect_http2(target).await.map_err(unsent)?;
-        lock(&self.shared).insert(target.clone(), Shared { sender: sender.clone(), was_used: true });
+        self.shared.lock().insert(target.clone(), Shared { sender: sender.clone(), was_used: true });
         sender.send_request(request).await.map_err(|error| Failure { was_sent: true, error: io::Error::other(error) })
     }
 
@@ -101,8 +102,8 @@ impl Pool {
         loop {
             sleep(IDLE_LIMIT / 2).await;
             // A connection that is forgotten here still finishes its requests.
-            lock(&self.shared).retain(|_, shared| std::mem::take(&mut shared.was_used));
-            self.idle().retain(|_, idle| {
+            self.shared.lock().retain(|_, shared| std::mem::take(&mut shared.was_used));
+            self.idle.lock().retain(|_, idle| {
                 idle.senders.drain(..idle.unused);
                 idle.unused = idle.senders.len();
                 idle.unused > 0
@@ -111,7 +112,7 @@ impl Pool {
     }
 
     fn take(&self, endpoint: &Target) -> Option<SendRequest<Upload>> {
-        let mut all = self.idle();
+        let mut all = self.idle.lock();
         let idle = all.get_mut(endpoint)?;
         let sender = idle.senders.pop();
         idle.unused = idle.unused.min(idle.senders.len());
@@ -132,20 +133,12 @@ impl Pool {
     }
 
     fn keep(&self, endpoint: Target, sender: SendRequest<Upload>) {
-        let mut all = self.idle();
+        let mut all = self.idle.lock();
         let senders = &mut all.entry(endpoint).or_default().senders;
         if senders.len() < MAX_IDLE {
             senders.push(sender);
         }
     }
-
-    fn idle(&self) -> MutexGuard<'_, BTreeMap<Target, Idle>> {
-        lock(&self.idle)
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn unsent(error: io::Error) -> Failure {

@@ -49,7 +49,7 @@ mod watch;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bollard::errors::Error;
@@ -59,6 +59,7 @@ use bollard::query_parameters::{
     InspectContainerOptions, ListContainersOptions, RemoveContainerOptions, StartContainerOptions, StopContainerOptions,
 };
 use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{
     ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, ProbeAction, ProbeError, PullPolicy,
@@ -180,7 +181,7 @@ impl DockerEngine {
     /// A container of ours, by its labels. Errors are user-facing messages.
     async fn find(&self, id: &ContainerRef) -> Result<Option<ContainerInspectResponse>, String> {
         let docker = self.connection.docker().await?;
-        let known = self.ids().get(id).cloned();
+        let known = self.ids.lock().get(id).cloned();
         if let Some(known) = known
             && let Some(found) = self.inspect(&docker, &known).await?
             && self.is(&found, id)
@@ -195,11 +196,11 @@ impl DockerEngine {
             if let Some(found) = self.inspect(&docker, &engine_id).await?
                 && self.is(&found, id)
             {
-                self.ids().insert(id.clone(), engine_id);
+                self.ids.lock().insert(id.clone(), engine_id);
                 return Ok(Some(found));
             }
         }
-        self.ids().remove(id);
+        self.ids.lock().remove(id);
         Ok(None)
     }
 
@@ -247,7 +248,7 @@ impl DockerEngine {
             *exit = self.with_cause(&info.id, found, exit.clone()).await;
         }
         if let Some(engine_id) = &found.id {
-            self.ids().insert(info.id.clone(), engine_id.clone());
+            self.ids.lock().insert(info.id.clone(), engine_id.clone());
         }
         if !sandbox::is_sandbox(&info.id) && info.state != ContainerState::Created {
             // An engine that names no file is reported like one whose files are elsewhere.
@@ -255,7 +256,7 @@ impl DockerEngine {
         }
         let pid = found.state.as_ref().and_then(|state| state.pid).filter(|pid| *pid > 0);
         match pid {
-            Some(pid) if sandbox::is_sandbox(&info.id) => _ = self.sandboxes().insert(info.id.clone(), pid),
+            Some(pid) if sandbox::is_sandbox(&info.id) => _ = self.sandboxes.lock().insert(info.id.clone(), pid),
             Some(pid) => self.trials.note_process(&info.id, pid),
             None => {}
         }
@@ -352,11 +353,6 @@ impl DockerEngine {
         let ended = docker.inspect_exec(&exec.id).await.map_err(to_message)?;
         probe::exec_result(ended.exit_code, &output)
     }
-
-    fn ids(&self) -> std::sync::MutexGuard<'_, BTreeMap<ContainerRef, String>> {
-        // Single insertions and removals cannot be left half done.
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Engine for DockerEngine {
@@ -385,8 +381,8 @@ impl Engine for DockerEngine {
         infos.sort_by(|one, other| one.id.cmp(&other.id));
         infos.dedup_by(|later, first| later.id == first.id && sandbox::is_sandbox(&first.id));
         let is_there = |id: &ContainerRef| infos.binary_search_by(|info| info.id.cmp(id)).is_ok();
-        self.ids().retain(|id, _| is_there(id));
-        self.sandboxes().retain(|id, _| is_there(id));
+        self.ids.lock().retain(|id, _| is_there(id));
+        self.sandboxes.lock().retain(|id, _| is_there(id));
         self.log_files.listed(begun);
         self.message_files.sweep(&infos);
         self.name_files.sweep(&infos);
@@ -500,8 +496,8 @@ impl Engine for DockerEngine {
                 tracing::warn!("an ended sandbox stays until the next removal: {}", messages::of(&error));
             }
         }
-        self.ids().remove(id);
-        self.sandboxes().remove(id);
+        self.ids.lock().remove(id);
+        self.sandboxes.lock().remove(id);
         self.deferred.forget(id);
         self.trials.forget(id);
         self.filler.forget(&id.uid);

@@ -10,10 +10,11 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerState};
@@ -186,7 +187,7 @@ impl EndedLogs {
         let this = Arc::clone(self);
         spawn_blocking(move || {
             // An index that was taken and not put back is read again.
-            let mut slot = this.index.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = this.index.lock();
             let mut index = slot.take().map_or_else(|| this.load(), Ok)?;
             let result = work(&this, &mut index);
             *slot = Some(index);

@@ -10,10 +10,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skein_folders::run_deadline::{Permit, RunDeadline};
 use skein_folders::{AtomicFile, Durability, volume_mounts};
@@ -94,18 +95,18 @@ impl Freezer {
 
     /// Records what the engine has reported of its cgroups.
     pub(crate) fn set_hierarchy(&self, hierarchy: Result<Hierarchy, String>) {
-        self.state().hierarchy = Some(hierarchy);
+        self.state.lock().hierarchy = Some(hierarchy);
     }
 
     /// Whether pods can be frozen, or why not; `None` until the engine has responded.
     pub(crate) fn support(&self) -> Option<Result<Hierarchy, String>> {
-        let state = self.state();
+        let state = self.state.lock();
         state.failure.clone().map(Err).or_else(|| state.hierarchy.clone())
     }
 
     /// Whether a pod is past its deadline. A request to the engine about it might hang.
     pub(crate) fn is_frozen(&self, uid: &str) -> bool {
-        let registration = self.state().pods.get(uid).cloned();
+        let registration = self.state.lock().pods.get(uid).cloned();
         registration.is_some_and(|pod| pod.permit(&self.dir).has_expired(since_boot()))
     }
 
@@ -115,7 +116,7 @@ impl Freezer {
             self.support().unwrap_or_else(|| Err("the engine has not reported its cgroups yet".to_owned()))?;
         let registration =
             Registration { cgroup: hierarchy.cgroup_of(&self.node, uid), mounts: freezing.mounts.clone() };
-        let before = self.state().pods.get(uid).cloned();
+        let before = self.state.lock().pods.get(uid).cloned();
         if before.as_ref() != Some(&registration) {
             // What is left from an earlier mount must not be thawed by the deadline of this one.
             before.map_or(Ok(()), |before| before.cgroup.kill()).map_err(|error| self.fail(&error))?;
@@ -140,14 +141,14 @@ impl Freezer {
 
     /// Checks that a started container is in its pod's cgroup, and sets that cgroup's CPU weight.
     pub(crate) fn verify(&self, uid: &str, pid: i64, shares: u64) -> Result<(), String> {
-        let Some(pod) = self.state().pods.get(uid).cloned() else { return Err("the pod was removed".to_owned()) };
+        let Some(pod) = self.state.lock().pods.get(uid).cloned() else { return Err("the pod was removed".to_owned()) };
         if let Err(error) = pod.cgroup.set_weight(shares) {
             tracing::debug!(%error, uid, "a pod's cgroup keeps the default CPU weight");
         }
         match pod.cgroup.contains(pid) {
             Some(false) => Err(self.fail(&io::Error::other("the engine has ignored the parent cgroup"))),
             Some(true) => {
-                self.state().has_worked = true;
+                self.state.lock().has_worked = true;
                 Ok(())
             }
             // A process that has ended needs no freezer.
@@ -157,7 +158,7 @@ impl Freezer {
 
     /// Removes the cgroup and the registration of a pod whose containers are gone.
     pub(crate) async fn release(&self, uid: &str) {
-        let Some(pod) = self.state().pods.remove(uid) else { return };
+        let Some(pod) = self.state.lock().pods.remove(uid) else { return };
         let unregistered = fs::remove_file(pod_path(&self.dir, uid));
         let errors = [unregistered, pod.cgroup.remove().await].into_iter().filter_map(Result::err);
         for error in errors.filter(|error| error.kind() != io::ErrorKind::NotFound) {
@@ -167,7 +168,8 @@ impl Freezer {
 
     /// Releases all pods but these.
     pub(crate) async fn sweep(&self, keep: &BTreeSet<Arc<str>>) {
-        let gone: Vec<String> = self.state().pods.keys().filter(|uid| !keep.contains(uid.as_str())).cloned().collect();
+        let gone: Vec<String> =
+            self.state.lock().pods.keys().filter(|uid| !keep.contains(uid.as_str())).cloned().collect();
         for uid in gone {
             self.release(&uid).await;
         }
@@ -178,7 +180,7 @@ impl Freezer {
         let mut has_warned = false;
         loop {
             // A shutdown removes the directory, which kills its pods.
-            let is_needed = !self.state().pods.is_empty() && self.dir.exists();
+            let is_needed = !self.state.lock().pods.is_empty() && self.dir.exists();
             match if is_needed { self.start_process() } else { Ok(()) } {
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
                     tracing::error!(%error, "the freezer cannot be started, so a deposed pod could serve stale reads");
@@ -202,23 +204,18 @@ impl Freezer {
 
     fn write(&self, uid: &str, registration: &Registration) -> io::Result<()> {
         AtomicFile::new(pod_path(&self.dir, uid), Durability::None).write(serde_json::to_vec(registration)?)?;
-        self.state().pods.insert(uid.to_owned(), registration.clone());
+        self.state.lock().pods.insert(uid.to_owned(), registration.clone());
         Ok(())
     }
 
     /// Rule 4. Returns the message for the container that is not started.
     fn fail(&self, error: &io::Error) -> String {
-        let (why, mut state) = (format!("a pod's cgroup cannot be set up: {error}"), self.state());
+        let (why, mut state) = (format!("a pod's cgroup cannot be set up: {error}"), self.state.lock());
         if !state.has_worked {
             tracing::warn!("pods on replicated volumes get leases on this node from now on, since {why}");
             state.failure = Some(why.clone());
         }
         why
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Each change leaves it consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -234,7 +231,7 @@ impl RuntimeHandle {
     /// Why pods on replicated volumes get leases here, if that is because freezing has failed.
     pub fn freezer_failure(&self) -> Option<String> {
         match &self.backend {
-            Backend::Docker(engine) => engine.freezer.state().failure.clone(),
+            Backend::Docker(engine) => engine.freezer.state.lock().failure.clone(),
             Backend::Process(_) => None,
         }
     }

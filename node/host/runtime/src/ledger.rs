@@ -2,8 +2,8 @@
 //! is not a cache of the engine's state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use skein_model::lease::{Fence, START_MARGIN};
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerState};
 use tokio::sync::Notify;
@@ -37,7 +37,7 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Records pods' lease deadlines, and any failure to notify the watchdog.
     pub(super) fn fence(&self, fences: &[Fence], failure: Option<String>) {
-        let mut known = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.fences.lock();
         if let Some(why) = failure.as_ref().filter(|_| known.1 != failure) {
             tracing::error!(
                 "pods under the partition policy quorum cannot run here, since their watchdog cannot: {why}"
@@ -47,12 +47,12 @@ impl Ledger {
     }
 
     pub(super) fn are_fences_in_force(&self) -> bool {
-        self.fences.lock().unwrap_or_else(PoisonError::into_inner).1.is_none()
+        self.fences.lock().1.is_none()
     }
 
     /// Whether a container may start now: it can have waited in the queue for longer than its lease.
     pub(super) fn check_lease(&self, id: &ContainerRef) -> Result<(), String> {
-        let known = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.fences.lock();
         match (known.0.iter().find(|fence| fence.uid == id.uid), &known.1) {
             (Some(_), Some(why)) => {
                 Err(format!("the partition policy quorum needs a watchdog, which cannot run: {why}"))
@@ -77,13 +77,13 @@ impl Ledger {
 
     /// Has the watcher look whether it has ended.
     pub(super) fn check_again(&self, id: &ContainerRef) {
-        self.lock_unchecked().insert(id.clone());
+        self.unchecked.lock().insert(id.clone());
         self.changed.notify_one();
     }
 
     /// Whether it was reported as running.
     pub(super) fn is_running(&self, id: &ContainerRef) -> bool {
-        self.lock().get(id) == Some(&Phase::Running)
+        self.phases.lock().get(id) == Some(&Phase::Running)
     }
 
     /// Its exit was reported.
@@ -93,20 +93,20 @@ impl Ledger {
 
     /// It is gone.
     pub(super) fn forget(&self, id: &ContainerRef) {
-        self.lock().remove(id);
-        self.lock_warned().remove(id);
-        self.lock_unchecked().remove(id);
+        self.phases.lock().remove(id);
+        self.warned.lock().remove(id);
+        self.unchecked.lock().remove(id);
     }
 
     /// Takes the right to report a warning of its probes; `false` if one was reported already, or if it is gone.
     pub(super) fn warns(&self, id: &ContainerRef) -> bool {
-        let is_there = self.lock().contains_key(id);
-        is_there && self.lock_warned().insert(id.clone())
+        let is_there = self.phases.lock().contains_key(id);
+        is_there && self.warned.lock().insert(id.clone())
     }
 
     /// Records a reported list. Only containers without an entry are added.
     pub(super) fn listed(&self, infos: &[ContainerInfo]) {
-        let mut phases = self.lock();
+        let mut phases = self.phases.lock();
         for info in infos {
             let phase = match info.state {
                 ContainerState::Created => continue,
@@ -117,13 +117,13 @@ impl Ledger {
         }
         drop(phases);
         let running = infos.iter().filter(|info| info.state == ContainerState::Running);
-        self.lock_unchecked().extend(running.map(|info| info.id.clone()));
+        self.unchecked.lock().extend(running.map(|info| info.id.clone()));
         self.changed.notify_one();
     }
 
     /// Takes the right to report an exit; `false` if it was reported already, or an action's reply will report it.
     pub(super) fn take_exit(&self, id: &ContainerRef) -> bool {
-        match self.lock().get_mut(id) {
+        match self.phases.lock().get_mut(id) {
             Some(phase @ Phase::Running) => {
                 *phase = Phase::Ended;
                 true
@@ -134,12 +134,12 @@ impl Ledger {
 
     /// All that were reported as running.
     pub(super) fn all_running(&self) -> Vec<ContainerRef> {
-        self.lock().iter().filter(|(_, phase)| **phase == Phase::Running).map(|(id, _)| id.clone()).collect()
+        self.phases.lock().iter().filter(|(_, phase)| **phase == Phase::Running).map(|(id, _)| id.clone()).collect()
     }
 
     /// Those that were reported as running since the last call. They may have ended before that, unnoticed.
     pub(super) fn take_unchecked(&self) -> BTreeSet<ContainerRef> {
-        std::mem::take(&mut *self.lock_unchecked())
+        std::mem::take(&mut *self.unchecked.lock())
     }
 
     /// Waits until another container was reported as running.
@@ -148,22 +148,7 @@ impl Ledger {
     }
 
     fn set(&self, id: &ContainerRef, phase: Phase) {
-        self.lock().insert(id.clone(), phase);
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ContainerRef, Phase>> {
-        // No code under this lock can leave the map half changed.
-        self.phases.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_unchecked(&self) -> std::sync::MutexGuard<'_, BTreeSet<ContainerRef>> {
-        // A set with only some of a list's containers is still a set.
-        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_warned(&self) -> std::sync::MutexGuard<'_, BTreeSet<ContainerRef>> {
-        // Single insertions and removals cannot be left half done.
-        self.warned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.phases.lock().insert(id.clone(), phase);
     }
 }
 

@@ -13,9 +13,10 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_model::runtime::{ContainerInfo, ContainerRef};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -107,36 +108,31 @@ pub(super) struct LogFiles {
 }
 
 impl LogFiles {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // No change of it can be left half done.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A container exists, whose log the engine writes to `source`.
     pub(super) fn note(&self, info: &ContainerInfo, source: &str) {
         let Some(log) = Log::of(info, source) else { return };
-        let before = self.state().logs.insert(info.id.clone(), (log.clone(), Instant::now()));
+        let before = self.state.lock().logs.insert(info.id.clone(), (log.clone(), Instant::now()));
         if before.is_none_or(|(before, _)| before != log) {
             self.changed.notify_one();
         }
     }
 
     pub(super) fn forget(&self, id: &ContainerRef) {
-        if self.state().logs.remove(id).is_some() {
+        if self.state.lock().logs.remove(id).is_some() {
             self.changed.notify_one();
         }
     }
 
     /// All containers were noted by a list that began then.
     pub(super) fn listed(&self, begun: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.logs.retain(|_, (_, seen)| *seen >= begun);
         state.is_listed = true;
         self.changed.notify_one();
     }
 
     pub(super) fn report(&self) -> Report {
-        self.state().report.clone()
+        self.state.lock().report.clone()
     }
 
     /// Runs for ever, apart from the containers, so that a full or slow `/var/log` delays none.
@@ -145,7 +141,7 @@ impl LogFiles {
         loop {
             // Its end is as good a reason for a round as a change.
             let _ = timeout(CHECK_INTERVAL, self.changed.notified()).await;
-            if !self.state().is_listed {
+            if !self.state.lock().is_listed {
                 continue;
             }
             if repaired.elapsed() > REPAIR_INTERVAL {
@@ -161,11 +157,11 @@ impl LogFiles {
     }
 
     fn round(&self, folders: &Folders, before: Option<&Linked>) -> Linked {
-        let logs: Vec<Log> = self.state().logs.values().map(|(log, _)| log.clone()).collect();
+        let logs: Vec<Log> = self.state.lock().logs.values().map(|(log, _)| log.clone()).collect();
         let now: Linked = logs.iter().map(|log| (log.clone(), log.inode())).collect();
         if before != Some(&now) {
             let report = folders.lay_out(&logs);
-            let earlier = std::mem::replace(&mut self.state().report, report.clone());
+            let earlier = std::mem::replace(&mut self.state.lock().report, report.clone());
             if let Some(fault) = report.fault.filter(|_| earlier.fault.is_none()) {
                 tracing::info!("log collectors will not find the logs of pods: {fault}");
             }

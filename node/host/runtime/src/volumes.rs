@@ -19,8 +19,9 @@ use std::os::unix::fs::{
     DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown,
 };
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use skein_folders::{Reason, RemoveError, remove_tree, size, volume_mounts};
 use skein_model::runtime::storage::{GroupChange, NfsExport};
@@ -82,11 +83,11 @@ impl VolumeStore {
 
     /// Sets who a container's root is on the host; `None`: the host's.
     pub(super) fn set_remapped_root(&self, root: Option<RemappedRoot>) {
-        *self.remapped_root.lock().unwrap_or_else(PoisonError::into_inner) = root;
+        *self.remapped_root.lock() = root;
     }
 
     fn remapped_root(&self) -> Option<RemappedRoot> {
-        *self.remapped_root.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.remapped_root.lock()
     }
 
     /// A volume's `fsGroup` on the host.
@@ -105,7 +106,7 @@ impl VolumeStore {
     /// A user-facing message.
     pub(super) fn write(&self, uid: &str, volumes: &[VolumeSpec]) -> Result<(), String> {
         let uid = sound(uid)?;
-        self.touched().insert(uid.to_owned());
+        self.touched.lock().insert(uid.to_owned());
         volumes.iter().try_for_each(|volume| {
             self.write_one(uid, volume)
                 .map_err(|why| format!("MountVolume.SetUp failed for volume \"{}\" : {why}", volume.name))
@@ -123,8 +124,8 @@ impl VolumeStore {
         for root in [&self.disk, &self.memory] {
             remove_all(&root.join(uid))?;
         }
-        self.touched().remove(uid);
-        self.group_changes().retain(|(pod, _), _| pod != uid);
+        self.touched.lock().remove(uid);
+        self.group_changes.lock().retain(|(pod, _), _| pod != uid);
         Ok(())
     }
 
@@ -152,7 +153,7 @@ impl VolumeStore {
 
     /// Removes what earlier runs of the daemon left of pods that have no container any more.
     pub(super) fn sweep(&self, with_containers: &BTreeSet<&str>) {
-        let is_left = |uid: &String| !with_containers.contains(uid.as_str()) && !self.touched().contains(uid);
+        let is_left = |uid: &String| !with_containers.contains(uid.as_str()) && !self.touched.lock().contains(uid);
         for why in self.shares.pods().into_iter().filter(is_left).filter_map(|uid| self.shares.unmount(&uid).err()) {
             tracing::warn!("a share of a deleted pod stays: {why}");
         }
@@ -160,7 +161,7 @@ impl VolumeStore {
             for entry in fs::read_dir(root).into_iter().flatten().flatten() {
                 let name = entry.file_name();
                 let Some(uid) = name.to_str() else { continue };
-                if with_containers.contains(uid) || self.touched().contains(uid) {
+                if with_containers.contains(uid) || self.touched.lock().contains(uid) {
                     continue;
                 }
                 self.unmount_memory(uid);
@@ -251,13 +252,13 @@ impl VolumeStore {
             return Ok(());
         };
         let key = (uid.to_owned(), volume.name.clone());
-        match self.group_changes().entry(key.clone()) {
+        match self.group_changes.lock().entry(key.clone()) {
             Entry::Occupied(done) if *done.get() => return Ok(()),
             Entry::Occupied(_) => return Err(format!("its files are still being given to the group {gid}")),
             Entry::Vacant(place) => drop(place.insert(false)),
         }
         let changed = group::change(dir, gid, volume.group_change);
-        let mut changes = self.group_changes();
+        let mut changes = self.group_changes.lock();
         // The pod may have been removed meanwhile.
         if changes.remove(&key).is_some() && changed.is_ok() {
             changes.insert(key, true);
@@ -362,22 +363,13 @@ impl VolumeStore {
             false => Err(format!("{} is not owned by this daemon", self.memory.display())),
         }
     }
-
-    fn group_changes(&self) -> std::sync::MutexGuard<'_, BTreeMap<(String, String), bool>> {
-        self.group_changes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn touched(&self) -> std::sync::MutexGuard<'_, BTreeSet<String>> {
-        // Single insertions and removals cannot be left half done.
-        self.touched.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Makes a directory for a pod, unless it is there.
 fn directory(dir: &Path, group: Option<u32>) -> Result<(), String> {
     // Pods that share a claim start together. The slower one must neither use a folder without its mode, nor fail and remove it.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = ONE_AT_A_TIME.lock();
     if dir.is_dir() {
         return Ok(());
     }

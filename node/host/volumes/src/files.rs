@@ -128,7 +128,7 @@ pub(crate) fn lock(file: &File) -> io::Result<()> {
 /// Locks a file for this process, which [`locker_of`] then finds.
 pub(crate) fn hold(path: &Path) -> io::Result<File> {
     let file = open(path)?;
-    file.set_len(0).and_then(|()| lock(&file))?;
+    file.set_len(0).and_then(|()| file.lock())?;
     file.write_all_at(format!("{:<10}", std::process::id()).as_bytes(), 0)?;
     Ok(file)
 }

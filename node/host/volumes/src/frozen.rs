@@ -5,12 +5,13 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use crate::blocks::{by_extent, span};
 use crate::mirror::Mirror;
 use crate::store::Store;
-use crate::{EXTENT_BYTES, files, lock};
+use crate::{EXTENT_BYTES, files};
 
 /// A frozen state.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ impl Frozen {
 
     /// Saves what is about to be written. If that fails, the frozen state is lost rather than the write.
     pub(crate) fn save(&self, mirror: &Mirror, range: &Range<u64>) {
-        let mut saved = lock(&self.saved);
+        let mut saved = self.saved.lock();
         for (extent, _) in by_extent(range).filter(|(extent, _)| self.was_written(*extent)) {
             if saved.as_mut().is_ok_and(|saved| saved.insert(extent))
                 && let Err(error) = mirror
@@ -49,7 +50,7 @@ impl Frozen {
 
     pub(crate) fn read(&self, mirror: &Mirror, extent: u32) -> io::Result<Vec<u8>> {
         mirror.store.check(&span(extent))?;
-        let saved = lock(&self.saved);
+        let saved = self.saved.lock();
         let is_saved = saved.as_ref().map_err(|why| io::Error::other(why.clone()))?.contains(&extent);
         if self.was_written(extent) && !is_saved {
             return mirror.read_extent(extent);

@@ -8,7 +8,6 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 mod blocks;
 mod channel;
@@ -74,11 +73,6 @@ pub fn process(verb: &str) -> Option<Main> {
 /// The size of a volume for which `bytes` were asked.
 fn rounded(bytes: u64) -> u64 {
     bytes.clamp(MIN_BYTES, MAX_BYTES).next_multiple_of(EXTENT_BYTES)
-}
-
-/// A panic ends these processes, so a poisoned lock guards nothing half done.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn invalid(what: impl Into<String>) -> io::Error {

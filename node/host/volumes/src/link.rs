@@ -30,13 +30,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::ops::Range;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use skein_values::lineage::Flushes;
 
 use crate::blocks::{BlockSet, by_extent};
-use crate::lock;
 use crate::orders::{LinkState, LinkStatus, Peer, Service};
 use crate::store::Store;
 use crate::wire::Checked;
@@ -210,7 +209,7 @@ impl Link {
 
     /// Takes new orders. `None` closes the link for good.
     pub(crate) fn instruct(&self, peer: Option<&Peer>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.peer, peer.cloned().unwrap_or_default()).required;
         if peer.is_none() {
             state.is_closed = true;
@@ -229,7 +228,7 @@ impl Link {
 
     /// Takes from the orders how long a flush may wait.
     pub(crate) fn set_limits(&self, service: &Service) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.leased_at = service.is_leased.then(Instant::now);
         state.restart_until = Instant::now().checked_add(Duration::from_millis(service.restart_ms));
         state.is_replica_fenced = service.is_replica_fenced;
@@ -237,12 +236,12 @@ impl Link {
 
     /// Whether the copy's machine is shutting down.
     pub(crate) fn has_said_goodbye(&self) -> bool {
-        lock(&self.state).heard.is_none()
+        self.state.lock().heard.is_none()
     }
 
     /// Notes a write that the local copy has.
     pub(crate) fn written(&self, range: &Range<u64>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.phase != Phase::Down {
             state.add(range);
             // A thread that is woken under the lock only goes back to sleep.
@@ -253,7 +252,7 @@ impl Link {
 
     /// Asks the copy to flush. Returns the ticket to wait for, unless flushes do not wait for this copy.
     pub(crate) fn begin_flush(&self, flushes: Option<&Flushes>) -> Option<u64> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.flushes = flushes.cloned();
         let ticket =
             (state.phase == Phase::Synchronous || state.peer.required.is_some()).then(|| state.next_ticket())?;
@@ -269,7 +268,7 @@ impl Link {
     /// Waits until the copy has flushed a ticket, or is not required and too slow. Fails after [`STALL_LIMIT`].
     pub(crate) fn await_flush(&self, ticket: u64, begun: Instant) -> io::Result<()> {
         let synced = Instant::now();
-        let (mut state, mut stalls_since) = (lock(&self.state), None);
+        let (mut state, mut stalls_since) = (self.state.lock(), None);
         while state.flushed < ticket {
             let is_overdue = state.is_overdue(begun, synced);
             if state.peer.required.is_none() && (is_overdue || state.phase != Phase::Synchronous) {
@@ -287,7 +286,7 @@ impl Link {
                 let why = "a replica does not respond, and no majority has allowed continuing without it";
                 return Err(io::Error::new(io::ErrorKind::TimedOut, why));
             }
-            state = self.progress.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            self.progress.wait_for(&mut state, POLL_INTERVAL);
         }
         state.is_stalling = false;
         Ok(())
@@ -295,13 +294,13 @@ impl Link {
 
     /// Whether [`Link::restamp`] has anything to send.
     pub(crate) fn has_unstamped(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.phase == Phase::Synchronous && !state.unstamped.is_empty()
     }
 
     /// Sends the stamps that the copy lacks, if it has been sent all else. Nothing may write meanwhile.
     pub(crate) fn restamp(&self, store: &Store) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.phase == Phase::Synchronous && state.flushed == state.ticket && state.backlog().next().is_none() {
             let unstamped = std::mem::take(&mut state.unstamped).into_iter();
             state
@@ -313,7 +312,7 @@ impl Link {
 
     /// Whether a scrub includes this copy. `None`: it should, and must wait for it.
     pub(crate) fn is_scrubbed(&self) -> Option<bool> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         if state.phase == Phase::Synchronous {
             return Some(state.has_sums && !state.differs);
         }
@@ -322,7 +321,7 @@ impl Link {
 
     /// Has the copy scrub an extent, once it has all writes so far. `None`: it cannot now.
     pub(crate) fn check(&self, extent: u32, timeout: Duration) -> Option<Checked> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.phase != Phase::Synchronous || !state.has_sums {
             return None;
         }
@@ -332,19 +331,18 @@ impl Link {
         self.work.notify_all();
         // The answer to an earlier check that timed out may still come first.
         let is_open = |state: &mut State| state.phase == Phase::Synchronous && state.comparing > 0;
-        let mut state =
-            self.progress.wait_timeout_while(state, timeout, is_open).unwrap_or_else(PoisonError::into_inner).0;
+        self.progress.wait_while_for(&mut state, is_open, timeout);
         let is_answered = state.phase == Phase::Synchronous && state.comparing == 0;
         state.checked.take().filter(|(answered, _)| is_answered && *answered == extent)?.1
     }
 
     /// A scrub has found that the copy differs.
     pub(crate) fn note_difference(&self) {
-        lock(&self.state).differs = true;
+        self.state.lock().differs = true;
     }
 
     pub(crate) fn status(&self) -> LinkStatus {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let (all, left) =
             (state.differing.0, state.differing.1 + state.backlog().map(BlockSet::extents).sum::<usize>());
         let link = match state.phase {
@@ -373,7 +371,7 @@ mod tests {
     #[ignore = "depends on real time; tests/run runs it"]
     fn a_stall_counts_from_the_end_of_a_restart() {
         let link = Link::new(Peer { required: Some(1), ..Peer::default() }, None);
-        lock(&link.state).heard = None;
+        link.state.lock().heard = None;
         let begun = Instant::now();
         link.set_limits(&Service { restart_ms: 2000, ..Service::default() });
         let error = link.await_flush(link.begin_flush(None).unwrap(), begun).unwrap_err();

@@ -8,9 +8,9 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use skein_values::wording::fallback::SEE_CHECK;
 
 use crate::blocks::{BLOCKS, span};
@@ -19,7 +19,7 @@ use crate::health::BadBlock;
 use crate::orders::Peer;
 use crate::store::{self, DATA, Store};
 use crate::wire::{self, ToCopy, ToPrimary};
-use crate::{BLOCK_BYTES, EXTENT_BYTES, invalid, lock};
+use crate::{BLOCK_BYTES, EXTENT_BYTES, invalid};
 
 /// The most blocks in one fetch.
 const MAX_FETCHED: usize = BLOCKS;
@@ -59,7 +59,7 @@ impl Mirror {
     pub(crate) fn set_peers(&self, mut peers: Vec<Peer>) {
         // A required copy is the likeliest to answer, and to have the block.
         peers.sort_by_key(|peer| peer.required.is_none());
-        *lock(&self.peers) = peers;
+        *self.peers.lock() = peers;
     }
 
     /// Reads a range. Fails with [`Unrepaired`] rather than return a wrong byte.
@@ -78,7 +78,7 @@ impl Mirror {
     /// Reads a range, and returns the blocks in it that no copy could repair.
     pub(crate) fn read_what_is_left(&self, offset: u64, bytes: &mut [u8]) -> io::Result<Vec<BadBlock>> {
         let mut bad = self.store.read(offset, bytes)?;
-        let peers = if bad.is_empty() { Vec::new() } else { lock(&self.peers).clone() };
+        let peers = if bad.is_empty() { Vec::new() } else { self.peers.lock().clone() };
         for peer in &peers {
             for blocks in bad.chunks(MAX_FETCHED) {
                 match self.fetch(peer, blocks) {
@@ -93,12 +93,12 @@ impl Mirror {
 
     /// A program has read or written.
     pub(crate) fn note_use(&self) {
-        *lock(&self.used_at) = Some(Instant::now());
+        *self.used_at.lock() = Some(Instant::now());
     }
 
     /// While programs use the volume, pauses for as long as the work since `begun` has taken. They then have half of disk and network.
     pub(crate) fn give_way(&self, begun: Instant) {
-        let is_busy = lock(&self.used_at).is_some_and(|at| at.elapsed() < BUSY_FOR);
+        let is_busy = self.used_at.lock().is_some_and(|at| at.elapsed() < BUSY_FOR);
         if is_busy {
             std::thread::sleep(begun.elapsed().min(MAX_PAUSE));
         }

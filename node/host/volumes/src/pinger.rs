@@ -10,19 +10,20 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use skein_folders::run_deadline::RunDeadline;
 use skein_kernel::since_boot;
 use skein_values::volume_replicas::{PING_INTERVAL, RUN_DURATION};
 
 use crate::channel::{self, Key};
+use crate::invalid;
 use crate::link::PATIENCE;
 use crate::orders::{LinkState, Peer, Service};
 use crate::primary::OnFailure;
 use crate::wire::{self, PingHello, ToCopy, ToPrimary};
-use crate::{invalid, lock};
 
 const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The most connections to one replica. Further dials wait until one has ended.
@@ -107,7 +108,7 @@ impl Pinger {
 
     /// Takes new orders.
     pub(crate) fn instruct(self: &Arc<Self>, service: &Service) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_active = service.has_run_deadline();
         let mut before = std::mem::take(&mut state.replicas);
         for (node, peer) in
@@ -131,7 +132,7 @@ impl Pinger {
 
     /// The state of a replica's link, given that of its data connection. One that has said goodbye is not waited for.
     pub(crate) fn link_state(&self, node: &str, data: LinkState, has_said_goodbye: bool) -> LinkState {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let Some(replica) = state.replicas.get(node) else { return data };
         let patience = if has_said_goodbye { REDIAL_INTERVAL } else { PATIENCE };
         match data {
@@ -143,8 +144,8 @@ impl Pinger {
     }
 
     fn supervise(self: &Arc<Self>) {
-        let active = self.activated.wait_while(lock(&self.state), |state| !state.is_active);
-        let mut state = active.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        self.activated.wait_while(&mut state, |state| !state.is_active);
         self.dial_silent_replicas(&mut state);
         self.extend_deadline(&mut state);
     }
@@ -178,7 +179,7 @@ impl Pinger {
         if let Ok(Some(epoch)) = self.ping(connection) {
             (self.on_failure)(&crate::link::deposed(epoch));
         }
-        if let Some(replica) = lock(&self.state).replica_of(connection) {
+        if let Some(replica) = self.state.lock().replica_of(connection) {
             replica.connections -= 1;
         }
     }
@@ -204,7 +205,7 @@ impl Pinger {
 
     /// Records a response. Returns whether the connection is still needed.
     fn confirm(&self, connection: &Connection, address: SocketAddr, sent_at: Duration) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(replica) = state.replica_of(connection) else { return false };
         replica.confirmed_at = replica.confirmed_at.max(Some(sent_at));
         replica.heard_at = since_boot();

@@ -20,9 +20,10 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use skein_values::lineage::{Flushes, Position};
 
 use crate::blocks::span;
@@ -33,7 +34,7 @@ use crate::mirror::{Mirror, is_unrepaired};
 use crate::orders::{Peer, Service, Status};
 use crate::store::{NAME, OPEN, State, Store};
 use crate::wire::{Hello, PingHello};
-use crate::{BLOCK_BYTES, EXTENT_BYTES, files, invalid, lock};
+use crate::{BLOCK_BYTES, EXTENT_BYTES, files, invalid};
 
 /// How often a write is tried again on a full disk. It waits without a limit: an error would abort the file system.
 const FULL_DISK_RETRY: Duration = Duration::from_millis(250);
@@ -141,8 +142,8 @@ impl Primary {
     /// Sets the copies. Call it before the first flush.
     pub(crate) fn instruct(self: &Arc<Self>, copies: &BTreeMap<String, Peer>) {
         self.mirror.set_peers(copies.values().cloned().collect());
-        let numbering = lock(&self.numbering);
-        let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+        let numbering = self.numbering.lock();
+        let mut links = self.links.write();
         links.retain(|node, link| {
             link.instruct(copies.get(node));
             copies.contains_key(node)
@@ -162,12 +163,12 @@ impl Primary {
 
     /// Takes from the orders how long a flush may wait.
     pub(crate) fn set_limits(&self, service: &Service) {
-        self.links().values().for_each(|link| link.set_limits(service));
+        self.links.read().values().for_each(|link| link.set_limits(service));
     }
 
     /// Whether a node's machine is shutting down.
     pub(crate) fn has_said_goodbye(&self, node: &str) -> bool {
-        self.links().get(node).is_some_and(|link| link.has_said_goodbye())
+        self.links.read().get(node).is_some_and(|link| link.has_said_goodbye())
     }
 
     pub(crate) fn ping_hello(&self) -> PingHello {
@@ -175,7 +176,7 @@ impl Primary {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let links = self.links().iter().map(|(node, link)| (node.clone(), link.status())).collect();
+        let links = self.links.read().iter().map(|(node, link)| (node.clone(), link.status())).collect();
         Status { bytes: self.store().bytes(), is_disk_full: self.is_disk_full.load(Ordering::Relaxed), links }
     }
 
@@ -194,7 +195,7 @@ impl Primary {
     pub(crate) fn write(&self, range: &Range<u64>, bytes: Option<&[u8]>) -> io::Result<()> {
         self.store().check(range)?;
         self.mirror.note_use();
-        let frozen = self.frozen.read().unwrap_or_else(PoisonError::into_inner);
+        let frozen = self.frozen.read();
         frozen.iter().filter_map(Weak::upgrade).for_each(|frozen| frozen.save(&self.mirror, range));
         let write = || bytes.map_or_else(|| self.store().zero(range), |bytes| self.store().write(range.start, bytes));
         let mut outcome = write();
@@ -206,7 +207,7 @@ impl Primary {
         }
         outcome.inspect_err(&self.on_failure)?;
         // After the write, so that whoever takes the mark reads at least this content.
-        self.links().values().for_each(|link| link.written(range));
+        self.links.read().values().for_each(|link| link.written(range));
         self.has_unflushed_write.store(true, Ordering::Release);
         self.writes.fetch_add(1, Ordering::AcqRel);
         Ok(())
@@ -226,18 +227,18 @@ impl Primary {
     fn try_flush(&self) -> io::Result<()> {
         let begun = Instant::now();
         let writes = self.writes.load(Ordering::Acquire);
-        let mut numbering = lock(&self.numbering);
+        let mut numbering = self.numbering.lock();
         numbering.begin_flush(self.hello.epoch, self.has_unflushed_write.swap(false, Ordering::AcqRel));
         let flushes = numbering.flushes.as_ref();
         flushes.map_or(Ok(()), |flushes| self.store().set_flushes(flushes))?;
         let position = flushes.map(|flushes| flushes.begun.end()).unwrap_or_default();
         let asked: Vec<_> =
-            self.links().values().filter_map(|link| Some((link.clone(), link.begin_flush(flushes)?))).collect();
+            self.links.read().values().filter_map(|link| Some((link.clone(), link.begin_flush(flushes)?))).collect();
         drop(numbering);
         self.store().flush()?;
         asked.iter().try_for_each(|(link, ticket)| link.await_flush(*ticket, begun))?;
         self.durable_writes.fetch_max(writes, Ordering::AcqRel);
-        let mut numbering = lock(&self.numbering);
+        let mut numbering = self.numbering.lock();
         if position.index > numbering.acknowledged.index {
             numbering.acknowledged = position;
             numbering.acknowledged_at = Instant::now();
@@ -248,7 +249,7 @@ impl Primary {
     /// Tells all copies that the last flush was acknowledged, if no later one has. It also checks the files of an idle copy.
     pub(crate) fn announce(&self) -> io::Result<()> {
         self.store().check_files().inspect_err(&self.on_failure)?;
-        let numbering = lock(&self.numbering);
+        let numbering = self.numbering.lock();
         let is_news = numbering.flushes.as_ref().is_some_and(|told| told.acknowledged != numbering.acknowledged);
         let is_due = (is_news || numbering.has_unnumbered) && numbering.acknowledged_at.elapsed() >= ANNOUNCE_AFTER;
         drop(numbering);
@@ -260,7 +261,7 @@ impl Primary {
     pub(crate) fn restamp(&self) -> io::Result<()> {
         let store = self.store();
         let open: Vec<u32> = (0..store.extents()).filter(|extent| store.stamp(*extent) == OPEN).collect();
-        if open.is_empty() && !self.links().values().any(|link| link.has_unstamped()) {
+        if open.is_empty() && !self.links.read().values().any(|link| link.has_unstamped()) {
             return Ok(());
         }
         // Those that a crash has left without sums, before the pause.
@@ -284,7 +285,7 @@ impl Primary {
     /// The copies that a scrub includes. `None`: it must wait for one.
     pub(crate) fn links_to_scrub(&self) -> Option<Vec<Arc<Link>>> {
         let mut scrubbed = Vec::new();
-        for link in self.links().values() {
+        for link in self.links.read().values() {
             if link.is_scrubbed()? {
                 scrubbed.push(link.clone());
             }
@@ -294,7 +295,7 @@ impl Primary {
 
     /// Runs `work` while writes are paused.
     pub(crate) fn without_writes<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _paused = self.frozen.write().unwrap_or_else(PoisonError::into_inner);
+        let _paused = self.frozen.write();
         work()
     }
 
@@ -317,18 +318,14 @@ impl Primary {
     fn paused<T>(&self, work: impl FnOnce(&mut Vec<Weak<Frozen>>) -> io::Result<T>) -> io::Result<T> {
         // The first flush does the work, so that the pause is short.
         self.flush()?;
-        let mut frozen = self.frozen.write().unwrap_or_else(PoisonError::into_inner);
+        let mut frozen = self.frozen.write();
         self.flush()?;
         let (stamp, stamps) = (files::random_id()?, self.store().stamps());
         self.store()
             .set_stamps((0..).zip(stamps).filter(|(_, old)| *old == OPEN).map(|(extent, _)| (extent, stamp)))?;
-        self.links().values().for_each(|link| link.restamp(self.store()));
+        self.links.read().values().for_each(|link| link.restamp(self.store()));
         frozen.retain(|frozen| frozen.strong_count() > 0);
         work(&mut frozen)
-    }
-
-    fn links(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Link>>> {
-        self.links.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
+use parking_lot::Mutex;
 
 use crate::channel::{self, Key, Reader, Writer};
 use crate::orders::{self, ReceiverOrders};
@@ -18,7 +19,7 @@ use crate::primary::is_disk_full;
 use crate::promise::Promise;
 use crate::session::{self, Greeting, tell};
 use crate::wire::{self, PingHello, ToCopy, ToPrimary};
-use crate::{files, invalid, lock, mirror, store, worker};
+use crate::{files, invalid, mirror, store, worker};
 
 pub(crate) const VERB: &str = "__volume-receiver";
 pub(crate) const LOCK: &str = "receiver.lock";
@@ -109,7 +110,7 @@ impl Receiver {
             }
             self.close_unless(|volume, key| orders.volumes.contains(volume) && orders.peers.contains(key));
         }
-        for connection in lock(&self.connections).values() {
+        for connection in self.connections.lock().values() {
             // A primary that misses it waits a little.
             let _ = tell(&connection.writer, &ToPrimary::Goodbye, &[]);
         }
@@ -118,12 +119,12 @@ impl Receiver {
 
     /// Whether all sessions have ended.
     pub(crate) fn is_idle(&self) -> bool {
-        lock(&self.connections).is_empty()
+        self.connections.lock().is_empty()
     }
 
     pub(crate) fn close_unless(&self, stays: impl Fn(&str, &Key) -> bool) {
         self.revision.fetch_add(1, Ordering::Release);
-        let connections = lock(&self.connections);
+        let connections = self.connections.lock();
         connections.iter().filter(|(volume, open)| !stays(volume, &open.key)).for_each(|(_, open)| open.close());
     }
 
@@ -166,7 +167,7 @@ impl Receiver {
         if let Some(epoch) = session::later_epoch(&greeting.dir, hello) {
             return tell(&connection.writer, &ToPrimary::Deposed(epoch), &[]);
         }
-        if let Some(earlier) = lock(&self.connections).insert(hello.volume.clone(), connection.clone()) {
+        if let Some(earlier) = self.connections.lock().insert(hello.volume.clone(), connection.clone()) {
             earlier.close();
         }
         // Read after the connection is listed, so that an order to end it cannot be missed.
@@ -181,7 +182,7 @@ impl Receiver {
             orders::withdraw(&self.dir)?;
             files::unless_absent(std::fs::remove_file(&greeting.confirmation))?;
         }
-        lock(&self.connections).retain(|_, open| !Arc::ptr_eq(open, connection));
+        self.connections.lock().retain(|_, open| !Arc::ptr_eq(open, connection));
         match outcome {
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 let why = if is_disk_full(&error) {

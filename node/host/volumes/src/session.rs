@@ -11,10 +11,11 @@ use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::thread::Scope;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use skein_values::lineage::Flushes;
 
 use crate::blocks::by_extent;
@@ -24,7 +25,7 @@ use crate::redo::Redo;
 use crate::store::guard::Interference;
 use crate::store::{self, Header, State, Store};
 use crate::wire::{self, Checked, Hello, ToCopy, ToPrimary};
-use crate::{BLOCK_BYTES, invalid, lock, rounded, sums};
+use crate::{BLOCK_BYTES, invalid, rounded, sums};
 
 /// How often a busy copy shows that it is alive. An idle one sends nothing.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
@@ -33,7 +34,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(4);
 
 /// Sends a message at once.
 pub(crate) fn tell(writer: &Mutex<Writer>, message: &ToPrimary, body: &[u8]) -> io::Result<()> {
-    let mut writer = lock(writer);
+    let mut writer = writer.lock();
     wire::send(&mut *writer, message, body).and_then(|()| writer.flush())
 }
 
@@ -109,7 +110,7 @@ pub(crate) fn run(greeting: &Greeting, reader: &mut Reader, writer: &Mutex<Write
         session.receive(reader, scope)
     });
     session.store.check_files()?;
-    if lock(&session.target).redo.is_none() {
+    if session.target.lock().redo.is_none() {
         // This copy may take over next. If its sums are not saved, they are made from the disk, as after a power cut.
         session.store.save_open_sums().unwrap_or_else(|error| eprintln!("the latest checksums are not saved: {error}"));
     }
@@ -141,7 +142,7 @@ struct Target {
 impl Session<'_> {
     /// Whether it has worked since the last call, and is not stuck.
     fn is_making_progress(&self) -> bool {
-        let busy_since = *lock(&self.busy_since);
+        let busy_since = *self.busy_since.lock();
         self.was_busy.swap(busy_since.is_some(), Ordering::Relaxed)
             && busy_since.is_none_or(|at| at.elapsed() < STUCK_AFTER)
     }
@@ -149,9 +150,9 @@ impl Session<'_> {
     fn receive<'s>(&'s self, reader: &mut Reader, scope: &'s Scope<'s, '_>) -> io::Result<()> {
         let mut body = Vec::new();
         loop {
-            *lock(&self.busy_since) = None;
+            *self.busy_since.lock() = None;
             let message = wire::receive(reader, &mut body)?;
-            *lock(&self.busy_since) = Some(Instant::now());
+            *self.busy_since.lock() = Some(Instant::now());
             self.was_busy.store(true, Ordering::Relaxed);
             match message {
                 ToCopy::Write(offset) => {
@@ -184,7 +185,7 @@ impl Session<'_> {
         if !range.start.is_multiple_of(BLOCK_BYTES) || !range.end.is_multiple_of(BLOCK_BYTES) {
             return Err(invalid("a write of part of a block"));
         }
-        let mut target = lock(&self.target);
+        let mut target = self.target.lock();
         if target.needs_redo && target.redo.is_none() {
             target.redo = Some(Redo::begin(&self.store)?);
         }
@@ -198,7 +199,7 @@ impl Session<'_> {
     }
 
     fn flush(&self, flushes: Option<&Flushes>) -> io::Result<()> {
-        let mut target = lock(&self.target);
+        let mut target = self.target.lock();
         target.failure.take().map_or(Ok(()), Err)?;
         target.redo.iter().try_for_each(Redo::flush)?;
         flushes.map_or(Ok(()), |flushes| self.store.set_flushes(flushes))?;
@@ -207,7 +208,7 @@ impl Session<'_> {
 
     /// The body of the answer to a check.
     fn check(&self, extent: u32) -> io::Result<Vec<u8>> {
-        if lock(&self.target).redo.is_some() {
+        if self.target.lock().redo.is_some() {
             return Ok(Vec::new());
         }
         let bad = self.store.scrub(extent)?.iter().map(|block| block.offset).collect();
@@ -218,7 +219,7 @@ impl Session<'_> {
 
     /// Makes the catch-up durable. Returns whether there is a redo to apply.
     fn commit(&self, flushes: Option<&Flushes>) -> io::Result<bool> {
-        let mut target = lock(&self.target);
+        let mut target = self.target.lock();
         // What it did not need to be sent may be unflushed, from an earlier connection.
         self.store.flush()?;
         let needs_redo = std::mem::take(&mut target.needs_redo);
@@ -233,25 +234,25 @@ impl Session<'_> {
 
     /// Applies the redo beside the stream, so that flushes need not wait for it.
     fn apply(&self) {
-        let some = || lock(&self.target).redo.as_mut().map_or(Ok(false), |redo| redo.apply_some(&self.store));
+        let some = || self.target.lock().redo.as_mut().map_or(Ok(false), |redo| redo.apply_some(&self.store));
         let outcome = (|| {
             while some()? {
                 // The lock is not fair.
                 std::thread::yield_now();
             }
             self.store.flush()?;
-            let mut target = lock(&self.target);
+            let mut target = self.target.lock();
             target.redo.iter().try_for_each(|redo| redo.finish(&self.store))?;
             target.redo = None;
             self.store.set_stamps(std::mem::take(&mut target.stamps))
         })();
-        lock(&self.target).failure = outcome.err();
+        self.target.lock().failure = outcome.err();
     }
 
     fn restamp(&self, pairs: &[u64]) -> io::Result<()> {
         let stamps =
             pairs.as_chunks().0.iter().map(|[extent, stamp]| (u32::try_from(*extent).unwrap_or(u32::MAX), *stamp));
-        let mut target = lock(&self.target);
+        let mut target = self.target.lock();
         if target.redo.is_some() {
             target.stamps.extend(stamps);
             return Ok(());

@@ -19,8 +19,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
 use skein_folders::FileSystem;
 use skein_values::lineage::Flushes;
@@ -29,7 +29,7 @@ use crate::blocks::{self, PIECE_BYTES, by_extent, span};
 use crate::health::{BadBlock, Health};
 use crate::primary::is_disk_full;
 use crate::sums::Sums;
-use crate::{BLOCK_BYTES, EXTENT_BYTES, MAX_BYTES, files, invalid, lock, redo};
+use crate::{BLOCK_BYTES, EXTENT_BYTES, MAX_BYTES, files, invalid, redo};
 
 pub(crate) mod guard;
 pub(crate) mod trailer;
@@ -238,12 +238,12 @@ impl Store {
     }
 
     pub(crate) fn header(&self) -> Header {
-        *lock(&self.header)
+        *self.header.lock()
     }
 
     /// Changes the header durably.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Header)) -> io::Result<()> {
-        let mut header = lock(&self.header);
+        let mut header = self.header.lock();
         let mut next = *header;
         change(&mut next);
         if next != *header {
@@ -269,7 +269,7 @@ impl Store {
 
     /// Names the content of extents. It must be flushed, and nothing may write meanwhile. A stamp that is lost costs only a comparison.
     pub(crate) fn set_stamps(&self, stamps: impl IntoIterator<Item = (u32, u64)>) -> io::Result<()> {
-        let _header = lock(&self.header);
+        let _header = self.header.lock();
         for (extent, stamp) in stamps {
             self.check(&span(extent))?;
             let mut pages = self.stripe_mut(extent);
@@ -287,12 +287,12 @@ impl Store {
     }
 
     pub(crate) fn flushes(&self) -> Flushes {
-        lock(&self.flushes).clone()
+        self.flushes.lock().clone()
     }
 
     /// Records its flushes. That is durable with the next one.
     pub(crate) fn set_flushes(&self, flushes: &Flushes) -> io::Result<()> {
-        let mut known = lock(&self.flushes);
+        let mut known = self.flushes.lock();
         if *known == *flushes {
             return Ok(());
         }
@@ -388,7 +388,7 @@ impl Store {
         if is_open(extent) {
             return Ok(());
         }
-        let _header = lock(&self.header);
+        let _header = self.header.lock();
         if is_open(extent) {
             return Ok(());
         }
@@ -402,11 +402,11 @@ impl Store {
     }
 
     fn stripe(&self, extent: u32) -> RwLockReadGuard<'_, verify::Pages> {
-        self.stripes[extent as usize % STRIPES].read().unwrap_or_else(PoisonError::into_inner)
+        self.stripes[extent as usize % STRIPES].read()
     }
 
     fn stripe_mut(&self, extent: u32) -> RwLockWriteGuard<'_, verify::Pages> {
-        self.stripes[extent as usize % STRIPES].write().unwrap_or_else(PoisonError::into_inner)
+        self.stripes[extent as usize % STRIPES].write()
     }
 }
 

@@ -10,11 +10,12 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
+
 use crate::blocks::BLOCKS;
-use crate::{BLOCK_BYTES, files, lock};
+use crate::{BLOCK_BYTES, files};
 
 pub(crate) const FILE: &str = "sums";
 /// The CRC32C of a block of zeros.
@@ -96,7 +97,7 @@ impl Sums {
     pub(crate) fn save(&self, extent: u32, stamp: u64, page: &Page) -> io::Result<()> {
         let mut raw = [&stamp.to_le_bytes()[..], &encode(page)].concat();
         raw.extend(crc_of_record(extent, &raw));
-        let mut modified = lock(&self.modified);
+        let mut modified = self.modified.lock();
         let is_own = *modified == Some(self.file.metadata()?.modified()?);
         let outcome = self.file.write_all_at(&raw, offset(extent));
         *modified = is_own.then_some(self.file.metadata()?.modified()?);
@@ -105,7 +106,7 @@ impl Sums {
 
     /// Whether another process has written the file since it was opened.
     pub(crate) fn has_foreign_write(&self) -> io::Result<bool> {
-        let modified = lock(&self.modified);
+        let modified = self.modified.lock();
         Ok(*modified != Some(self.file.metadata()?.modified()?))
     }
 

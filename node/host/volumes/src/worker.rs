@@ -5,10 +5,11 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
+use parking_lot::Mutex;
 use skein_folders::run_deadline::{self, RunDeadline};
 use skein_kernel::{SharedBuffer, since_boot};
 
@@ -19,7 +20,7 @@ use crate::pinger::Pinger;
 use crate::primary::Primary;
 use crate::promise::Promise;
 use crate::wire::{self, ToWorker};
-use crate::{BLOCK_BYTES, files, fuse, invalid, keeper, lock, rounded, scrub, store, sums};
+use crate::{BLOCK_BYTES, files, fuse, invalid, keeper, rounded, scrub, store, sums};
 
 pub(crate) const VERB: &str = "__volume-worker";
 pub(crate) const LOCK: &str = "worker.lock";
@@ -143,7 +144,7 @@ impl Control {
         // A flush that fails ends the process.
         repeat(|control| control.primary.announce().map_or(Duration::ZERO, |()| IDLE_INTERVAL));
         repeat(|control| {
-            let request = lock(&control.check).clone();
+            let request = control.check.lock().clone();
             match scrub::step(&control.primary, &request) {
                 Ok(true) => Duration::ZERO,
                 Ok(false) => IDLE_INTERVAL,
@@ -195,7 +196,7 @@ impl Control {
 
     /// Puts the current orders in force, and returns the status. Another program, a larger size or sums take a new worker.
     fn obey(&self) -> io::Result<Vec<u8>> {
-        let mut check = lock(&self.check);
+        let mut check = self.check.lock();
         let orders: WorkerOrders = orders::read(&self.dir)?;
         let has_grown = rounded(orders.service.bytes) > self.primary.store().bytes();
         let gets_sums = orders.service.has_sums && !self.first.service.has_sums;

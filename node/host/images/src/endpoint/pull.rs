@@ -17,7 +17,7 @@ use crate::fetch::{FetchRequest, Origin};
 use crate::install::SHARED;
 use crate::oci::{self, Digest, Manifest};
 use crate::peers::open_at;
-use crate::service::{Images, lock};
+use crate::service::Images;
 use crate::store::{MAX_MANIFESTS, PART_BYTES};
 use crate::{Body, Error, Result};
 
@@ -120,14 +120,14 @@ impl Images {
 
     /// The size of a blob that is on its way for a pull of the engine.
     fn promised_size(&self, digest: &Digest) -> Option<u64> {
-        let promises = lock(&self.tokens);
+        let promises = self.tokens.lock();
         promises.values().flat_map(|promise| &promise.blobs).find(|blob| blob.digest == *digest).map(|blob| blob.size)
     }
 
     /// Fetches a layer that the engine was taken to have. It knows its layers by what it has pulled, and not those of a build.
     async fn fetch_deferred(self: &Arc<Self>, digest: &Digest) -> Result<()> {
         let deferred =
-            lock(&self.tokens).values().filter(|promise| promise.deferred.contains(digest)).find_map(|promise| {
+            self.tokens.lock().values().filter(|promise| promise.deferred.contains(digest)).find_map(|promise| {
                 let blob = promise.blobs.iter().find(|blob| blob.digest == *digest)?;
                 Some((promise.origin.clone(), FetchRequest::blob(blob)))
             });

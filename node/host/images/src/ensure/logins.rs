@@ -10,7 +10,6 @@ use skein_model::runtime::{Login, PullPolicy};
 use super::Job;
 use crate::oci::Digest;
 use crate::report::Image;
-use crate::service::lock;
 use crate::upstream::Upstream;
 use crate::{Error, Result, Settings, choice};
 
@@ -68,7 +67,7 @@ impl Job<'_> {
         // A helper's password may be another one tomorrow, and none can be had while its cloud is away.
         self.is_open |= self.of_node.as_ref().zip(login).is_some_and(|(of_node, login)| of_node.logins.contains(login));
         let repository = choice::repository(&self.name);
-        lock(&self.images.kept).grant(repository, choice::grant(&self.images.config.salt, repository, login));
+        self.images.kept.lock().grant(repository, choice::grant(&self.images.config.salt, repository, login));
         self.images.news.notify_one();
     }
 
@@ -85,7 +84,7 @@ impl Job<'_> {
     pub(super) fn open_to_namespace(&self, image: &Image) {
         let is_needed = self.recipient.opens && !image.is_own && !self.is_granted(&[]);
         if let Some(repository) = self.repository_in_namespace().filter(|_| is_needed) {
-            lock(&self.images.kept).grant_program(&repository, &image.program);
+            self.images.kept.lock().grant_program(&repository, &image.program);
             self.images.news.notify_one();
         }
     }
@@ -113,7 +112,7 @@ impl Job<'_> {
     /// Whether the engine has an image for all pods of this node.
     pub(super) fn is_open_here(&self, image: &Image) -> bool {
         let found = self.images.in_engine(&image.program, &self.name);
-        found.is_some_and(|found| lock(&self.images.kept).is_open(&(found, image.program.clone()), &self.name))
+        found.is_some_and(|found| self.images.kept.lock().is_open(&(found, image.program.clone()), &self.name))
     }
 
     /// For an image that the engine has.

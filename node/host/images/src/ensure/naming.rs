@@ -3,7 +3,7 @@
 
 use super::Job;
 use crate::report::Image;
-use crate::service::{lock, programs};
+use crate::service::programs;
 use crate::{Engine, Error, Result};
 
 impl Job<'_> {
@@ -19,7 +19,7 @@ impl Job<'_> {
         self.here = images.look_up(&self.image, &self.name).await?;
         let is_built_here = self.local().is_some_and(|local| local.is_own && !self.has_fetched(&local));
         {
-            let mut kept = lock(&images.kept);
+            let mut kept = images.kept.lock();
             kept.note_fetched(&self.name, image);
             kept.sources.note(&self.name, image, self.is_open);
         }
@@ -32,7 +32,7 @@ impl Job<'_> {
     pub(super) async fn look_again(&mut self, engine: &dyn Engine) -> Result<()> {
         let images = self.images;
         images.list_engine().await?;
-        let programs = programs(&lock(&images.listed));
+        let programs = programs(&images.listed.lock());
         images.sync_sources(engine, &programs).await;
         self.here = images.look_up(&self.image, &self.name).await?;
         Ok(())
@@ -46,7 +46,7 @@ impl Job<'_> {
             // Most pods come this way, so the upkeep saves it.
             if self.has_pulled || self.origin.upstream.is_some() {
                 let is_open = self.is_open || self.is_open_here(image);
-                lock(&self.images.kept).sources.note(&self.name, image, is_open);
+                self.images.kept.lock().sources.note(&self.name, image, is_open);
             }
             return false;
         }

@@ -16,7 +16,7 @@ use crate::oci::{Digest, architecture_of, health_of, program_of};
 use crate::peers::{QUESTION_LIMIT, Request};
 use crate::report::{Image, Pin, Report, Tag, View};
 use crate::scope::not_yours;
-use crate::service::{lock, now_ms};
+use crate::service::now_ms;
 use crate::{Earlier, Error, Notice, Result};
 
 /// The most peers that are asked what their engines have right now. Of the others the reports count.
@@ -221,7 +221,7 @@ impl Job<'_> {
 
     /// Whether the registry has the image, but not for this node. An engine would pull it all the same.
     fn is_foreign(&self, error: &Error) -> bool {
-        let known = lock(&self.images.resolved).get(&self.name).map(|(_, known)| known.clone());
+        let known = self.images.resolved.lock().get(&self.name).map(|(_, known)| known.clone());
         let runs_here = |architecture: &String| choice::runs_on(architecture, &self.origin.view.architecture);
         let lacks_own = known.is_some_and(|known| !known.is_empty() && !known.iter().any(runs_here));
         lacks_own && matches!(error, Error::Invalid(_) | Error::Foreign(_))

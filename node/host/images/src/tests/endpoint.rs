@@ -66,7 +66,7 @@ async fn a_broken_upload_leaves_nothing() {
     for broken in [&saved[..400_000], &b"no archive"[..], &b""[..]] {
         assert_eq!(call(&nodes[0], "PUT", &format!("{VERBS_PATH}/web:1"), broken).await.0, 400);
     }
-    assert_eq!((nodes[0].files(), lock(&world.tags).len()), (0, 0));
+    assert_eq!((nodes[0].files(), world.tags.lock().len()), (0, 0));
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn an_archive_that_lacks_a_layer_is_refused_with_the_cause() {
 #[tokio::test]
 async fn a_push_that_reaches_one_disk_warns() {
     let (world, nodes) = cluster(2).await;
-    lock(&world.down).insert(nodes[1].id);
+    world.down.lock().insert(nodes[1].id);
     let (status, _, answer) =
         call(&nodes[0], "PUT", &format!("{VERBS_PATH}/web:1"), &Sample::new(1, "amd64").saved()).await;
     assert!(status == 201 && String::from_utf8_lossy(&answer).contains("on one disk only"));
@@ -104,7 +104,7 @@ async fn an_archive_keeps_all_its_architectures() {
     let named = |bytes: Vec<u8>| (format!("blobs/sha256/{}", Digest::of(&bytes).hex()), bytes);
     let files = blobs.into_iter().chain([index]).map(named).chain([("index.json".to_owned(), layout)]).collect();
     assert_eq!(call(&nodes[0], "PUT", &format!("{VERBS_PATH}/web:1"), &archive(files)).await.0, 201);
-    assert_eq!(lock(&world.tags)["web:1"].architectures.len(), 2);
+    assert_eq!(world.tags.lock()["web:1"].architectures.len(), 2);
     let got = nodes[1].get(&wish("web:1", "web", PullPolicy::Never, None)).await;
     assert_eq!(got, Ok(Sample::new(2, "amd64").id()));
 }

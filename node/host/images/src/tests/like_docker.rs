@@ -26,7 +26,7 @@ impl Registry {
     }
 
     fn vanish(&self) {
-        lock(&self.state).lasts = Some(0);
+        self.state.lock().lasts = Some(0);
     }
 }
 
@@ -42,8 +42,8 @@ async fn an_image_that_came_by_its_digest_starts_again_without_the_registry() {
     let other = Node::start(&world, NodeId([2; 32]), Arc::default()).await;
     assert_eq!(other.get(&registry.wish(&digest_of(&sample), "moved")).await, Ok(sample.id()));
 
-    lock(&world.down).insert(other.id);
-    lock(&node.images.kept).pins.clear();
+    world.down.lock().insert(other.id);
+    node.images.kept.lock().pins.clear();
     let next = registry.wish(&digest_of(&sample), "next");
     assert_eq!(node.get(&next).await, Ok(sample.id()));
     assert_eq!(node.images.substitute(&next.slot, &next.image), Some(sample.id()), "the engine does not know the name");
@@ -68,9 +68,9 @@ async fn so_does_a_second_tag_of_an_image_and_its_digest() {
 async fn so_does_an_image_that_the_engine_had_to_pull() {
     let (_world, node, registry, sample) = setting().await;
     node.engine.reaches_registries.store(true, Ordering::Relaxed);
-    lock(&registry.state).fails_once = true;
+    registry.state.lock().fails_once = true;
     node.get(&registry.wish(":1", "first")).await.unwrap();
-    assert!(lock(&node.engine.images).contains_key(&format!("{}/web{}", registry.address, digest_of(&sample))));
+    assert!(node.engine.images.lock().contains_key(&format!("{}/web{}", registry.address, digest_of(&sample))));
     registry.vanish();
     assert_eq!(node.get(&registry.wish(":1", "next")).await, Ok(sample.id()));
 }
@@ -79,7 +79,7 @@ async fn so_does_an_image_that_the_engine_had_to_pull() {
 async fn a_tag_follows_the_registry_back_to_a_present_image_but_not_an_earlier_rollout() {
     let (_world, node, registry, first) = setting().await;
     let second = Sample::new(2, "amd64");
-    let tagged = || lock(&node.engine.images)[&registry.image()].1.id();
+    let tagged = || node.engine.images.lock()[&registry.image()].1.id();
     let pull = |set: &str| ImageRequest { policy: Always, ..registry.wish(":1", set) };
     node.get(&pull("first")).await.unwrap();
     node.engine.tag(&first.id(), "kept:1").await.unwrap();
@@ -101,9 +101,9 @@ async fn a_pull_on_request_uses_the_users_login_or_the_nodes_and_is_for_all_pods
             String::from_utf8(lines).unwrap().contains(r#""done":true"#)
         };
         assert!(!pull(Vec::new()).await);
-        lock(&node.engine.logins).logins.extend(registry.login().filter(|_| !is_users));
+        node.engine.logins.lock().logins.extend(registry.login().filter(|_| !is_users));
         assert!(pull(registry.login().filter(|_| is_users).into_iter().collect()).await);
-        lock(&node.engine.logins).logins.clear();
+        node.engine.logins.lock().logins.clear();
         let without = wish(&registry.image(), "web", IfNotPresent, None);
         assert_eq!(node.get(&without).await, Ok(sample.id()));
         let other = Node::start(&world, NodeId([2; 32]), Arc::default()).await;
@@ -127,9 +127,9 @@ async fn a_pull_for_a_namespace_is_for_its_pods_on_all_nodes() {
 #[tokio::test]
 async fn what_the_nodes_login_got_starts_again_although_that_login_has_changed() {
     let (_world, node, registry, sample) = setting().await;
-    lock(&node.engine.logins).logins.extend(registry.login());
+    node.engine.logins.lock().logins.extend(registry.login());
     node.get(&wish(&registry.image(), "first", IfNotPresent, None)).await.unwrap();
-    lock(&node.engine.logins).logins.clear();
+    node.engine.logins.lock().logins.clear();
     registry.vanish();
     assert_eq!(node.get(&wish(&registry.image(), "next", IfNotPresent, None)).await, Ok(sample.id()));
 }
@@ -146,7 +146,7 @@ async fn an_image_for_32_bits_runs_on_64() {
 async fn a_pulled_image_is_no_build_for_a_node_that_starts_over() {
     let (world, node, registry, sample) = setting().await;
     let folder = tempfile::tempdir().unwrap();
-    *lock(&node.engine.folder) = Some(folder.path().to_owned());
+    *node.engine.folder.lock() = Some(folder.path().to_owned());
     node.get(&registry.wish(":1", "web")).await.unwrap();
     node.engine.build("mine:1", 1, &Sample::new(2, "amd64"));
     registry.vanish();
@@ -165,13 +165,13 @@ async fn a_layer_that_the_engine_has_is_downloaded_only_if_it_asks() {
         node.engine.forgets_layers.store(asks, Ordering::Relaxed);
         registry.push(&sample.updated());
         assert_eq!(node.get(&registry.wish(":1", "web")).await, Ok(sample.updated().id()));
-        assert_eq!(lock(&registry.state).sent, if asks { sample.layer.len() } else { 0 });
+        assert_eq!(registry.state.lock().sent, if asks { sample.layer.len() } else { 0 });
     }
 }
 
 fn leave_room(node: &Node, bytes: u64) {
-    *lock(&node.engine.folder) = Some(node.dir.path().to_owned());
-    *lock(&node.images.store.test_disk) = Some(Disk { size: 1 << 30, free: (64 << 20) + bytes });
+    *node.engine.folder.lock() = Some(node.dir.path().to_owned());
+    *node.images.store.test_disk.lock() = Some(Disk { size: 1 << 30, free: (64 << 20) + bytes });
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn an_engine_that_reaches_the_reserve_is_stopped() {
     let (_world, node, ..) = setting().await;
     leave_room(&node, 0);
     let filling = async {
-        *lock(&node.images.store.test_disk) = Some(Disk { size: 1 << 30, free: 1 << 20 });
+        *node.images.store.test_disk.lock() = Some(Disk { size: 1 << 30, free: 1 << 20 });
         std::future::pending::<()>().await;
     };
     assert!(matches!(node.images.while_engine_has_room(&*node.engine, filling).await, Err(Error::Full(_))));
@@ -200,7 +200,7 @@ async fn an_engine_that_reaches_the_reserve_is_stopped() {
 #[tokio::test]
 async fn the_engines_mirror_is_asked_before_docker_hub() {
     let (_world, node, ..) = setting().await;
-    lock(&node.engine.mirrors).push("http://cache.example:5000/".to_owned());
+    node.engine.mirrors.lock().push("http://cache.example:5000/".to_owned());
     let view = node.images.need_view().await.unwrap();
     let settings = node.images.settings_for(&view, &Reference::parse("web:1").unwrap()).await;
     assert_eq!(settings.bases("docker.io"), ["http://cache.example:5000", "https://registry-1.docker.io"]);

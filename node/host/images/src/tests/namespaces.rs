@@ -73,7 +73,7 @@ async fn a_push_or_a_removal_reaches_the_next_rollout_and_no_running_set() {
 async fn no_request_of_another_user_reads_lists_replaces_or_removes_it() {
     let ((world, nodes), sample) = (cluster(1).await, Sample::new(1, "amd64"));
     push(&nodes[0], "anna", &sample).await;
-    let (before, other) = (lock(&world.tags).clone(), Sample::new(2, "amd64").saved());
+    let (before, other) = (world.tags.lock().clone(), Sample::new(2, "amd64").saved());
     let [by_query, by_name] =
         ["web:1?namespace=anna", "skein.internal/anna/web:1?namespace=ben"].map(|end| format!("{VERBS_PATH}/{end}"));
     let manifest = "/v2/skein.internal/anna/web/manifests/1";
@@ -101,7 +101,7 @@ async fn no_request_of_another_user_reads_lists_replaces_or_removes_it() {
             assert!(!String::from_utf8_lossy(&answer).contains("web"), "{path}");
         }
     }
-    assert_eq!(*lock(&world.tags), before);
+    assert_eq!(*world.tags.lock(), before);
     assert_eq!(call(&nodes[0], "GET", manifest, b"").await.0, 200);
 }
 

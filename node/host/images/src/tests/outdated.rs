@@ -31,7 +31,7 @@ async fn a_tag_is_outdated_once_it_has_moved_and_current_only_if_its_registry_sa
     registry.push(&first);
     nodes[0].get(&wanted).await.unwrap();
     let secret = json!({"auths": {&registry.address: {"username": "me", "password": "secret"}}});
-    let (container, sent) = (started(&wanted, &[secret]), lock(&registry.state).sent);
+    let (container, sent) = (started(&wanted, &[secret]), registry.state.lock().sent);
     assert_eq!(state(&nodes[1], &container).await.0, Freshness::Current);
     let (without_login, why) = state(&nodes[1], &started(&wanted, &[])).await;
     assert!(without_login == Freshness::Unknown && why.contains("needs a pull secret"), "{why}");
@@ -43,7 +43,7 @@ async fn a_tag_is_outdated_once_it_has_moved_and_current_only_if_its_registry_sa
     let second = Sample::new(2, "amd64");
     registry.push(&second);
     assert_eq!(state(&nodes[1], &container).await.0, Freshness::Outdated);
-    assert_eq!(lock(&registry.state).sent, sent, "no layer is fetched");
+    assert_eq!(registry.state.lock().sent, sent, "no layer is fetched");
 
     let bare = Started { slot: String::new(), ..container.clone() };
     assert_eq!(state(&nodes[1], &bare).await.0, Freshness::Outdated);
@@ -52,7 +52,7 @@ async fn a_tag_is_outdated_once_it_has_moved_and_current_only_if_its_registry_sa
     assert_eq!(state(&nodes[1], &bare).await.0, Freshness::Unknown);
     assert_eq!(state(&nodes[1], &Started { image_id: second.id(), ..bare }).await.0, Freshness::Current);
 
-    lock(&registry.state).lasts = Some(0);
+    registry.state.lock().lasts = Some(0);
     let (while_down, why) = state(&nodes[1], &container).await;
     assert!(while_down == Freshness::Unknown && why.contains("cannot be asked"), "{why}");
 }

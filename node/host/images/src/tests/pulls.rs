@@ -18,11 +18,11 @@ async fn a_build_runs_everywhere_and_a_later_one_only_in_the_next_replica_set() 
 
     nodes[2].engine.build("web:1", 2, &second);
     assert_eq!(nodes[2].get(&old).await, Ok(first.id()));
-    assert_eq!(lock(&nodes[2].engine.images)["web:1"].1.id(), second.id(), "a build keeps its name");
+    assert_eq!(nodes[2].engine.images.lock()["web:1"].1.id(), second.id(), "a build keeps its name");
     assert_eq!(nodes[2].images.substitute(&old.slot, "web:1"), Some(first.id()));
     assert_eq!(nodes[1].images.substitute(&old.slot, "web:1"), None);
     assert_eq!(nodes[1].get(&wish("web:1", "new", IfNotPresent, None)).await, Ok(second.id()));
-    assert!(matches!(lock(&world.notices).as_slice(), [Notice::Differs(_)]));
+    assert!(matches!(world.notices.lock().as_slice(), [Notice::Differs(_)]));
 }
 
 #[tokio::test]
@@ -39,12 +39,12 @@ async fn a_workload_that_is_brought_back_runs_its_image_until_the_next_rollout()
     assert_eq!(nodes[1].get(&pod(1, "a")).await, Ok(first.id()));
     let deleted_ms = crate::service::now_ms();
     for node in &nodes {
-        lock(&node.images.kept).retire(|_| true, deleted_ms);
+        node.images.kept.lock().retire(|_| true, deleted_ms);
     }
     nodes[0].engine.build("web:1", 2, &second);
     let (earlier, gone) = nodes[0].images.ran(workload(1), deleted_ms).await.unwrap();
     assert_eq!(gone, []);
-    *lock(&world.earlier) = earlier.note(deleted_ms);
+    *world.earlier.lock() = earlier.note(deleted_ms);
     assert_eq!(nodes[0].get(&pod(2, "a")).await, Ok(first.id()));
     assert_eq!(nodes[0].get(&pod(2, "b")).await, Ok(second.id()));
     assert_eq!(nodes[0].images.ran(workload(1), deleted_ms + 1).await.unwrap().0.note(0), None);
@@ -65,7 +65,7 @@ async fn what_runs_gets_a_second_copy_that_outlasts_its_builder() {
         node.images.collect_once(&view).await.unwrap();
     }
     assert_eq!(nodes[1..].iter().filter(|node| node.files() > 0).count(), 1);
-    lock(&world.down).insert(nodes[0].id);
+    world.down.lock().insert(nodes[0].id);
     assert_eq!(nodes[1].get(&wish("web:1", "next", Never, None)).await, Ok(sample.id()), "also for a new rollout");
     for node in &nodes[1..] {
         assert_eq!(node.get(&wanted).await, Ok(sample.id()));
@@ -79,7 +79,7 @@ async fn a_damaged_part_is_thrown_away_and_taken_from_another_peer() {
     nodes[0].engine.build("web:1", 1, &sample);
     nodes[1].get(&wanted).await.unwrap();
     // No copy is sound, but each part is somewhere.
-    lock(&nodes[0].engine.images).clear();
+    nodes[0].engine.images.lock().clear();
     let layer = Digest::of(&sample.layer);
     for (node, at) in [(0, 0), (1, sample.layer.len() - 1)] {
         let mut damaged = sample.layer.clone();
@@ -87,7 +87,7 @@ async fn a_damaged_part_is_thrown_away_and_taken_from_another_peer() {
         std::fs::write(nodes[node].images.store.path(&layer), damaged).unwrap();
     }
     assert_eq!(nodes[2].get(&wanted).await, Ok(sample.id()));
-    assert!(lock(&nodes[2].engine.images)["web:1"].1.layer == sample.layer);
+    assert!(nodes[2].engine.images.lock()["web:1"].1.layer == sample.layer);
     assert_eq!(nodes[1].images.store.size(&layer), None, "its sender has removed it");
 }
 
@@ -111,10 +111,10 @@ async fn a_node_that_is_cut_off_from_the_pinned_build_runs_its_own_and_warns() {
     let view = nodes[1].images.need_view().await.unwrap();
     nodes[1].images.adopt(&view, view.pins().next().unwrap());
     nodes[1].engine.build("web:1", 1, &first);
-    lock(&world.down).insert(nodes[0].id);
+    world.down.lock().insert(nodes[0].id);
     assert_eq!(nodes[1].get(&wanted).await, Ok(first.id()));
-    assert_eq!(lock(&world.notices).len(), 1);
-    lock(&world.down).clear();
+    assert_eq!(world.notices.lock().len(), 1);
+    world.down.lock().clear();
     assert_eq!(nodes[1].get(&wanted).await, Ok(second.id()));
 }
 
@@ -135,7 +135,7 @@ async fn an_engine_that_cannot_reach_the_endpoint_gets_an_archive() {
     nodes[0].engine.build("web:1", 1, &sample);
     nodes[1].engine.is_rootless.store(true, Ordering::Relaxed);
     assert_eq!(nodes[1].get(&wish("web:1", "web", IfNotPresent, None)).await, Ok(sample.id()));
-    assert!(lock(&nodes[1].engine.images)["web:1"].1.layer == sample.layer);
+    assert!(nodes[1].engine.images.lock()["web:1"].1.layer == sample.layer);
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn a_registry_sends_a_layer_once_and_its_moved_tag_changes_no_replica_set(
     }
     registry.push(&second);
     assert_eq!(nodes[4].get(&old).await, Ok(first.id()));
-    assert_eq!(lock(&registry.state).sent, first.layer.len());
+    assert_eq!(registry.state.lock().sent, first.layer.len());
     assert_eq!(nodes[4].get(&wish(&registry.image(), "new", Always, registry.login())).await, Ok(second.id()));
 }
 
@@ -158,11 +158,11 @@ async fn a_download_goes_on_where_the_registry_vanished() {
     let ((_world, nodes), registry) = (cluster(1).await, Registry::start().await);
     let (sample, wanted) = (Sample::new(1, "amd64"), wish(&registry.image(), "web", IfNotPresent, registry.login()));
     registry.push(&sample);
-    lock(&registry.state).lasts = Some(300_000);
+    registry.state.lock().lasts = Some(300_000);
     assert!(matches!(nodes[0].get(&wanted).await, Err(Error::Unavailable(_))));
-    lock(&registry.state).lasts = None;
+    registry.state.lock().lasts = None;
     assert_eq!(nodes[0].get(&wanted).await, Ok(sample.id()));
-    assert_eq!(lock(&registry.state).sent, sample.layer.len());
+    assert_eq!(registry.state.lock().sent, sample.layer.len());
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn a_peers_layers_are_no_way_around_a_pull_secret() {
     registry.push(&sample);
     nodes[0].get(&with).await.unwrap();
     for lasts in [None, Some(0)] {
-        lock(&registry.state).lasts = lasts;
+        registry.state.lock().lasts = lasts;
         for node in &nodes {
             assert!(node.get(&without).await.is_err(), "{lasts:?}");
         }
@@ -228,6 +228,6 @@ async fn a_build_that_still_runs_is_saved_and_restored_although_its_tag_has_move
     assert_eq!([&name, &running.builds[&alias]], ["web:1", &alias]);
     let saved = source.clone().export_own(alias.clone()).await.unwrap();
     target.clone().import_own(alias, saved, None).await.unwrap();
-    *lock(&world.earlier) = running.record.note(crate::service::now_ms());
+    *world.earlier.lock() = running.record.note(crate::service::now_ms());
     assert_eq!(after[0].get(&pod).await, Ok(good.id()));
 }

@@ -35,7 +35,7 @@ impl Registry {
             while let Ok((socket, _)) = listener.accept().await {
                 let (mut socket, mut head) = (BufReader::new(socket), String::new());
                 while socket.read_line(&mut head).await.is_ok_and(|count| count > 2) {}
-                let answer = lock(&state).answer(&address, &head.to_ascii_lowercase());
+                let answer = state.lock().answer(&address, &head.to_ascii_lowercase());
                 // The client may have gone.
                 let _ = socket.write_all(&answer).await;
             }
@@ -58,7 +58,7 @@ impl Registry {
     }
 
     pub(super) fn push_as(&self, tag: &str, sample: &Sample) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for bytes in
             [sample.layer.clone(), sample.config.clone(), sample.manifest()].into_iter().chain(sample.base.clone())
         {

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
+use parking_lot::RwLock;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -109,7 +110,7 @@ impl Server {
         if names.port != self.port {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "the DNS port has changed"));
         }
-        *self.shared.zone.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Zone::new(names));
+        *self.shared.zone.write() = Arc::new(Zone::new(names));
         Ok(())
     }
 
@@ -123,7 +124,7 @@ impl Server {
 
 impl Shared {
     fn zone(&self) -> Arc<Zone> {
-        Arc::clone(&self.zone.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.zone.read())
     }
 
     async fn take_packets(self: Arc<Self>, socket: Arc<tokio::net::UdpSocket>) {

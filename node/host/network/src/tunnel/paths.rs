@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use skein_netplan::chooser::wire::{self, OPENER, TO_RELAY};
 use skein_netplan::chooser::{Chooser, Hop, Member, Output, Routes, Way};
 
-use super::peers::{PeerTable, lock};
+use super::peers::PeerTable;
 use super::stream::Stream;
 use super::wire::Wire;
 use super::{Mesh, resolve};
@@ -59,20 +60,20 @@ impl Paths {
     }
 
     pub(super) fn set(&self, mesh: &Mesh, roster: &PeerTable) {
-        configure(&mut lock(&self.state).chooser, mesh, roster);
+        configure(&mut self.state.lock().chooser, mesh, roster);
     }
 
     pub(super) fn routes(&self) -> Arc<Routes> {
-        Arc::clone(&self.routes.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.routes.read())
     }
 
     /// Stops probing, because a peer follows one process's probes at a time. The routes stay as they are.
     pub(super) fn hand_over(&self) {
-        lock(&self.state).succeeded = Some(Instant::now());
+        self.state.lock().succeeded = Some(Instant::now());
     }
 
     pub(super) fn is_handed_over(&self) -> bool {
-        lock(&self.state).succeeded.is_some_and(|at| at.elapsed() < HANDOVER_LIMIT)
+        self.state.lock().succeeded.is_some_and(|at| at.elapsed() < HANDOVER_LIMIT)
     }
 
     /// Gives the chooser an input and the time, and carries out what follows.
@@ -80,11 +81,11 @@ impl Paths {
         if self.is_handed_over() {
             return;
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         input(&mut state.chooser, self.begun.elapsed());
         let version = state.chooser.version();
         if std::mem::replace(&mut state.published, version) != version {
-            *self.routes.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(state.chooser.routes());
+            *self.routes.write() = Arc::new(state.chooser.routes());
         }
         while let Some(output) = state.chooser.poll_output() {
             match output {
@@ -113,7 +114,7 @@ impl Paths {
             used.iter().for_each(|member| chooser.used(now, *member));
             chooser.advance(now);
         });
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let version = state.chooser.version();
         if std::mem::replace(&mut state.written, version) != version {
             let report = state.chooser.report();

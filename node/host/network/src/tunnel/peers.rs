@@ -4,12 +4,13 @@ mod session;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
+use parking_lot::{Mutex, MutexGuard};
 use skein_netplan::chooser::wire;
 
 pub(super) use self::session::Opened;
@@ -60,20 +61,15 @@ struct PeerLocation {
     is_used: bool,
 }
 
-/// Ignores poisoning: a panic cannot leave this data inconsistent.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Peer {
     /// The peer's sessions.
     pub(super) fn tunnel(&self) -> MutexGuard<'_, Tunn> {
-        lock(&self.tunnel)
+        self.tunnel.lock()
     }
 
     /// Records the source of an authenticated packet.
     fn heard_from(&self, now: Instant, at: SocketAddr) -> MutexGuard<'_, PeerLocation> {
-        let mut place = lock(&self.place);
+        let mut place = self.place.lock();
         (place.at, place.heard, place.waiting) = (Some(at), Some(now), None);
         place.is_used = true;
         place
@@ -81,25 +77,25 @@ impl Peer {
 
     /// Its address in the pod network, if it is far.
     pub(super) fn far(&self) -> Option<Ipv4Addr> {
-        lock(&self.place).far
+        self.place.lock().far
     }
 
     /// As [`Peer::far`], for a packet that is about to be sent.
     pub(super) fn use_far(&self) -> Option<Ipv4Addr> {
-        let mut place = lock(&self.place);
+        let mut place = self.place.lock();
         place.is_used = true;
         place.far
     }
 
     /// As [`Peer::far`], if packets have passed since the last call.
     pub(super) fn take_used(&self) -> Option<Ipv4Addr> {
-        let mut place = lock(&self.place);
+        let mut place = self.place.lock();
         std::mem::take(&mut place.is_used).then_some(place.far)?
     }
 
     /// Whether packets wait for a session.
     pub(super) fn is_waiting(&self) -> bool {
-        lock(&self.place).waiting.is_some()
+        self.place.lock().waiting.is_some()
     }
 
     /// The key of the probes between it and the node with this secret key.
@@ -109,7 +105,7 @@ impl Peer {
     }
 
     fn plan(&self, wanted: &plan::Peer) {
-        let mut place = lock(&self.place);
+        let mut place = self.place.lock();
         place.known = wanted.endpoints.iter().take(PEER_ENDPOINTS_LIMIT).cloned().collect();
         let far = wanted.far.as_ref().map(|_| wanted.address);
         if std::mem::replace(&mut place.far, far).is_some() && far.is_none() {
@@ -120,24 +116,24 @@ impl Peer {
 
     /// Where it last was.
     pub(super) fn at(&self) -> Option<SocketAddr> {
-        let place = lock(&self.place);
+        let place = self.place.lock();
         place.at.or_else(|| place.known.iter().find_map(resolve))
     }
 
     /// Where it last was, if it has a session now.
     pub(super) fn connected_at(&self) -> Option<SocketAddr> {
-        self.tunnel().time_since_last_handshake().and(lock(&self.place).at)
+        self.tunnel().time_since_last_handshake().and(self.place.lock().at)
     }
 
     /// Adopts the endpoint that the predecessor knew.
     pub(super) fn expect_at(&self, at: SocketAddr) {
-        lock(&self.place).at.get_or_insert(at);
+        self.place.lock().at.get_or_insert(at);
     }
 
     /// A message's destinations. A handshake initiation goes to all candidate endpoints unless the peer was heard
     /// recently; the first to answer is used from then on.
     pub(super) fn destinations(&self, message: &[u8]) -> Vec<SocketAddr> {
-        let place = lock(&self.place);
+        let place = self.place.lock();
         let mut destinations = Vec::from_iter(place.at);
         let lost = place.heard.is_none_or(|heard| heard.elapsed() > HEARD_LIMIT);
         if destinations.is_empty() || (lost && message.first() == Some(&INITIATION)) {
@@ -148,7 +144,7 @@ impl Peer {
 
     /// Whether a new handshake is due; if so, records the attempt.
     pub(super) fn may_initiate(&self) -> bool {
-        let mut place = lock(&self.place);
+        let mut place = self.place.lock();
         let may = place.asked.is_none_or(|asked| asked.elapsed() >= ASK_PERIOD);
         if may {
             place.asked = Some(Instant::now());
@@ -159,7 +155,7 @@ impl Peer {
     /// Records that a packet waits for a session, and returns whether to repeat the handshake now. The interval doubles,
     /// so that an answer over a slow link arrives before its handshake is replaced.
     pub(super) fn is_retry_due(&self, now: Instant) -> bool {
-        let mut place = lock(&self.place);
+        let mut place = self.place.lock();
         let (since, due) = place.waiting.get_or_insert((now, now + FIRST_RETRY));
         let is_due = now >= *due;
         if is_due {

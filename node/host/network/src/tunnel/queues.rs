@@ -5,11 +5,12 @@
 //! when the predecessor closes the first. Later it switches to that queue and closes the other, which is then the last.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::RwLock;
 use tun_rs::SyncDevice;
 
 use crate::links::open_device;
@@ -27,21 +28,12 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    fn read(&self) -> RwLockReadGuard<'_, Vec<Arc<SyncDevice>>> {
-        // A panic cannot leave a push or truncation half done.
-        self.open.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Vec<Arc<SyncDevice>>> {
-        self.open.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Opens `count` queues, unless there are some or this process has left. `serve` is called with each.
     pub(super) fn open(&self, count: usize, serve: impl Fn(Arc<SyncDevice>) -> io::Result<()>) -> io::Result<()> {
-        if !self.read().is_empty() {
+        if !self.open.read().is_empty() {
             return Ok(());
         }
-        let mut open = self.write();
+        let mut open = self.open.write();
         if open.is_empty() && !self.has_left() {
             for _ in 0..count {
                 let end = Arc::new(open_device()?);
@@ -55,12 +47,12 @@ impl Queues {
 
     /// The queue for inbound packets.
     pub(super) fn first(&self) -> Option<Arc<SyncDevice>> {
-        self.read().first().cloned()
+        self.open.read().first().cloned()
     }
 
     /// Whether a queue is still one of ours.
     pub(super) fn has(&self, end: &SyncDevice) -> bool {
-        self.read().iter().any(|open| std::ptr::eq(&**open, end))
+        self.open.read().iter().any(|open| std::ptr::eq(&**open, end))
     }
 
     /// Whether the device is a successor's now.
@@ -70,15 +62,15 @@ impl Queues {
 
     /// Goes back to one queue, once a predecessor has closed its own. Takes some seconds.
     pub(super) fn settle(&self) {
-        self.write().reverse();
+        self.open.write().reverse();
         thread::sleep(FLOWS_EXPIRE);
-        self.write().truncate(1);
+        self.open.write().truncate(1);
     }
 
     /// Closes all queues once they are drained.
     pub(super) fn leave(&self) {
         self.left.store(true, Ordering::Relaxed);
-        let ends: Vec<_> = self.write().drain(..).map(|end| Arc::downgrade(&end)).collect();
+        let ends: Vec<_> = self.open.write().drain(..).map(|end| Arc::downgrade(&end)).collect();
         let begun = Instant::now();
         while ends.iter().any(|end| end.strong_count() > 0) && begun.elapsed() < LEAVE_LIMIT {
             thread::sleep(Duration::from_millis(1));

@@ -6,13 +6,11 @@ use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use skein_netplan::chooser::wire::{self, FRAME_HEAD_BYTES, MAX_RELAYED_BYTES};
-
-use super::peers::lock;
 
 /// How often a connection is tried while there is none, and checked while it is idle.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,7 +31,7 @@ impl Stream {
 
     /// Queues packets of `size` bytes each, as far as they fit.
     pub(super) fn send(&self, member: Ipv4Addr, packets: &[u8], size: usize) {
-        let mut backlog = lock(&self.backlog);
+        let mut backlog = self.backlog.lock();
         packets.chunks(size.max(1)).for_each(|packet| wire::push_frame(&mut backlog, member, packet));
         self.filled.notify_one();
     }
@@ -53,7 +51,7 @@ impl Stream {
                     let _ = socket.shutdown(Shutdown::Both);
                 });
             }
-            lock(&self.backlog).clear();
+            self.backlog.lock().clear();
             thread::sleep(CONNECT_INTERVAL);
         }
     }
@@ -62,9 +60,8 @@ impl Stream {
         socket.set_write_timeout(Some(WRITE_LIMIT))?;
         let mut frames = Vec::new();
         while !has_ended() {
-            let waited =
-                self.filled.wait_timeout_while(lock(&self.backlog), CONNECT_INTERVAL, |bytes| bytes.is_empty());
-            let (mut backlog, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            let mut backlog = self.backlog.lock();
+            self.filled.wait_while_for(&mut backlog, |bytes| bytes.is_empty(), CONNECT_INTERVAL);
             std::mem::swap(&mut *backlog, &mut frames);
             drop(backlog);
             socket.write_all(&frames)?;

@@ -10,7 +10,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use nix::poll::{PollFd, PollFlags, poll};
+use parking_lot::{Mutex, RwLock};
 use skein_netplan::chooser::Way;
 use skein_netplan::chooser::wire::{FROM_RELAY, PROBE, relay_run, split_header};
 use tun_rs::{GROTable, IDEAL_BATCH_SIZE, SyncDevice, VIRTIO_NET_HDR_LEN};
@@ -74,7 +75,7 @@ struct Shared {
 
 impl Tunnel for Userspace {
     fn set(&mut self, mesh: &Mesh) -> io::Result<()> {
-        let mut old = self.0.mesh.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut old = self.0.mesh.lock();
         if (old.port, &old.secret) != (mesh.port, &mesh.secret) {
             let reason = "the tunnel has another key or port now, so its process must restart";
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
@@ -83,7 +84,7 @@ impl Tunnel for Userspace {
         if *old != *mesh {
             self.0.paths.set(mesh, &roster);
         }
-        *self.0.roster.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(roster);
+        *self.0.roster.write() = Arc::new(roster);
         *old = mesh.clone();
         self.0.serve_far_peers(mesh)
     }
@@ -196,7 +197,7 @@ impl Userspace {
 
 impl Shared {
     fn roster(&self) -> Arc<PeerTable> {
-        Arc::clone(&self.roster.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.roster.read())
     }
 
     /// Opens the device, unless that was done.

@@ -1,7 +1,7 @@
 //! The API of an engine that has answered. It is bollard's, but for the requests whose responses Podman words otherwise.
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::Docker;
@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Request;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skein_values::url::encode;
 use tokio::time::{Instant, timeout};
@@ -39,12 +40,7 @@ pub(super) struct InfoCache(Arc<Mutex<Option<(Instant, InfoRequest)>>>);
 impl InfoCache {
     /// A request that is still open stays.
     pub(super) fn forget_answer(&self) {
-        self.lock().take_if(|(_, request)| request.peek().is_some());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<(Instant, InfoRequest)>> {
-        // An option cannot be left half changed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().take_if(|(_, request)| request.peek().is_some());
     }
 }
 
@@ -77,7 +73,7 @@ impl Api {
         let fresh = async move { docker.info().await.map_err(|error| messages::of(&error)) }.boxed();
         let kept_for = if self.podman.is_some() { PODMAN_INFO_KEPT_FOR } else { DOCKER_INFO_KEPT_FOR };
         let request = {
-            let mut last = self.info.lock();
+            let mut last = self.info.0.lock();
             last.take_if(|(sent, request)| sent.elapsed() > kept_for || request.peek().is_some_and(Result::is_err));
             last.get_or_insert_with(|| (Instant::now(), fresh.shared())).1.clone()
         };

@@ -1,11 +1,12 @@
 //! The connection to the engine: address, API version and reachability.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
 use hyper::{HeaderMap, Request};
+use parking_lot::Mutex;
 
 use super::api::{Api, InfoCache};
 use super::podman::Podman;
@@ -61,7 +62,7 @@ impl Connection {
 
     /// The engine, with a version of the API that both sides speak. Errors are user-facing messages.
     pub(crate) async fn docker(&self) -> Result<Api, String> {
-        if let Some(docker) = self.lock().clone() {
+        if let Some(docker) = self.known.lock().clone() {
             return Ok(docker);
         }
         self.connect().await
@@ -69,13 +70,13 @@ impl Connection {
 
     /// Connects again: an engine that was restarted may be another one.
     pub(crate) async fn connect(&self) -> Result<Api, String> {
-        *self.lock() = None;
+        *self.known.lock() = None;
         let unanswered = |why: String| format!("no container engine answers at {}: {why}", self.address);
         let api = match tokio::time::timeout(CONNECT_LIMIT, Box::pin(self.negotiate())).await {
             Ok(negotiated) => negotiated.map_err(|error| unanswered(messages::of(&error)))?,
             Err(_) => return Err(unanswered(format!("it was silent for {} s", CONNECT_LIMIT.as_secs()))),
         };
-        *self.lock() = Some(api.clone());
+        *self.known.lock() = Some(api.clone());
         Ok(api)
     }
 
@@ -100,11 +101,6 @@ impl Connection {
             Address::Unix(path) => Docker::connect_with_unix(path, REQUEST_SECONDS, version),
             Address::Tcp(host) => Docker::connect_with_http(host, REQUEST_SECONDS, version),
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Api>> {
-        // An option cannot be left half changed.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

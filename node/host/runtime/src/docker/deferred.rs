@@ -13,9 +13,10 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skein_model::runtime::network::{Dns, PodNetwork, SANDBOX};
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerState};
@@ -154,39 +155,34 @@ struct State {
 }
 
 impl DeferredSandboxes {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Each change leaves it whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn get(&self, id: &ContainerRef) -> Option<Deferred> {
-        self.state().by_id.get(id).cloned()
+        self.0.lock().by_id.get(id).cloned()
     }
 
     fn update(&self, id: &ContainerRef, change: impl FnOnce(&mut Deferred)) {
-        if let Some(deferred) = self.state().by_id.get_mut(id) {
+        if let Some(deferred) = self.0.lock().by_id.get_mut(id) {
             change(deferred);
         }
     }
 
     pub(super) fn has(&self, id: &ContainerRef) -> bool {
-        self.state().by_id.contains_key(id)
+        self.0.lock().by_id.contains_key(id)
     }
 
     pub(super) fn forget(&self, id: &ContainerRef) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.by_id.remove(id);
         state.empty.remove(id);
     }
 
     pub(super) fn infos(&self) -> Vec<ContainerInfo> {
-        self.state().by_id.values().map(Deferred::info).collect()
+        self.0.lock().by_id.values().map(Deferred::info).collect()
     }
 
     /// The path of a pod's network namespace, while its gated container runs.
     pub(super) fn namespace(&self, uid: &str) -> Option<PathBuf> {
         let of_pod = |(id, deferred): (&ContainerRef, &Deferred)| (*id.uid == *uid).then(|| deferred.gated.clone())?;
-        let gated = self.state().by_id.iter().find_map(of_pod)?;
+        let gated = self.0.lock().by_id.iter().find_map(of_pod)?;
         namespace_of(gated.pid).filter(|(_, inode)| *inode == gated.namespace).map(|(path, _)| path)
     }
 }
@@ -201,7 +197,7 @@ impl DockerEngine {
 
     /// Takes over what an earlier daemon has left, if this is the first list, and returns the deferred sandboxes among that.
     pub(super) fn adopt_deferred(&self, listed: &[(ContainerInfo, ContainerInspectResponse)]) -> Vec<ContainerInfo> {
-        if std::mem::replace(&mut self.deferred.state().has_listed, true) {
+        if std::mem::replace(&mut self.deferred.0.lock().has_listed, true) {
             return Vec::new();
         }
         let infos = || listed.iter().map(|(info, _)| info);
@@ -217,7 +213,7 @@ impl DockerEngine {
         let empty = sandboxes.iter().filter(|id| !has_run_in(id)).map(|id| (*id).clone()).collect();
         let alone = listed.iter().filter(|(info, _)| sandboxes.iter().all(|sandbox| sandbox.uid != info.id.uid));
         let adopted: Vec<Deferred> = alone.filter_map(|(info, found)| self.deferred_by(info, found)).collect();
-        let mut state = self.deferred.state();
+        let mut state = self.deferred.0.lock();
         state.empty = empty;
         state.by_id.extend(adopted.iter().map(|deferred| (deferred.network.id.clone(), deferred.clone())));
         adopted.iter().map(Deferred::info).collect()

@@ -14,13 +14,14 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
 };
 use bollard::query_parameters::{CreateContainerOptions, ListContainersOptions};
+use parking_lot::Mutex;
 use skein_folders::{Reason, remove_tree};
 use skein_model::cause::{IMPORT_REFUSED, IMPORTING};
 use skein_model::runtime::{ContainerSpec, VolumeLocation};
@@ -113,7 +114,7 @@ impl Filler {
 
     /// Forgets the imports of a pod whose container is gone.
     pub(super) fn forget(&self, uid: &str) {
-        self.imports().retain(|(pod, _), _| **pod != *uid);
+        self.imports.lock().retain(|(pod, _), _| **pod != *uid);
     }
 
     async fn fill(&self, docker: &Api, name: String, body: ContainerCreateBody, folder: PathBuf) -> Result<(), String> {
@@ -147,23 +148,18 @@ impl Filler {
             tokio::spawn(async move { sender.send_replace(Some(import(&docker, &volume, into).await)) });
             progress
         };
-        let mut progress = self.imports().entry(key.clone()).or_insert_with(begin).clone();
+        let mut progress = self.imports.lock().entry(key.clone()).or_insert_with(begin).clone();
         // Whether it has ended is read below.
         let _ = timeout(IMPORT_PATIENCE, progress.changed()).await;
         let result = progress.borrow().clone();
         match result {
             Some(Ok(())) => Ok(()),
             Some(Err(why)) => {
-                self.imports().remove(&key);
+                self.imports.lock().remove(&key);
                 Err(StartError { reason: IMPORT_REFUSED, message: format!("volume {volume} is not imported: {why}") })
             }
             None => Err(StartError { reason: IMPORTING, message: format!("Docker's volume {volume} is being copied") }),
         }
-    }
-
-    fn imports(&self) -> MutexGuard<'_, BTreeMap<(Arc<str>, String), Progress>> {
-        // Single insertions and removals cannot be left half done.
-        self.imports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

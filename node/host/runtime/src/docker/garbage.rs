@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::query_parameters::{ListContainersOptions, ListImagesOptions};
+use parking_lot::Mutex;
 use skein_folders::{AtomicFile, Durability};
 use skein_gossip::Instant;
 use skein_model::runtime::garbage::{Disk, Image, Pulled};
@@ -43,29 +43,29 @@ impl Images {
 
     /// An image was pulled under a name.
     pub(super) fn pulled(&self, id: &str, name: &str) {
-        self.lock().pulled(self.now(), id, name);
+        self.pulled.lock().pulled(self.now(), id, name);
         self.news.notify_one();
     }
 
     /// An image has got one more name from this node. One that a user has put here stays that user's.
     pub(super) fn named(&self, id: &str, name: &str) {
-        if self.lock().used(self.now(), id) {
+        if self.pulled.lock().used(self.now(), id) {
             self.pulled(id, name);
         }
     }
 
     /// An image is about to be used.
     pub(super) fn used(&self, id: &str) {
-        self.lock().used(self.now(), id);
+        self.pulled.lock().used(self.now(), id);
     }
 
     /// The next untried image to remove.
     fn next(&self, images: &[Image], tried: &BTreeSet<String>) -> Option<Image> {
-        self.lock().idle(self.now(), images).find(|image| !tried.contains(&image.id)).cloned()
+        self.pulled.lock().idle(self.now(), images).find(|image| !tried.contains(&image.id)).cloned()
     }
 
     fn text(&self) -> Vec<u8> {
-        serde_json::to_vec(&*self.lock()).unwrap_or_default()
+        serde_json::to_vec(&*self.pulled.lock()).unwrap_or_default()
     }
 
     /// Saves the list and returns whether that worked. A failure only leaves images uncollected after a restart.
@@ -81,11 +81,6 @@ impl Images {
 
     fn now(&self) -> Instant {
         Instant::ZERO + self.begun.elapsed()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Pulled> {
-        // The worst that is left half done is an image that is forgotten.
-        self.pulled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -130,7 +125,7 @@ impl DockerEngine {
             id: image.id,
         });
         let images: Vec<Image> = images.collect();
-        self.images.lock().look(self.images.now(), &images);
+        self.images.pulled.lock().look(self.images.now(), &images);
         if !look().is_some_and(Disk::is_full) {
             return Ok(());
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::Docker;
@@ -15,6 +14,7 @@ use bollard::query_parameters::LogsOptions;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, Peekable};
+use parking_lot::Mutex;
 use skein_model::runtime::ContainerRef;
 use skein_values::time::parse_rfc3339;
 use tokio::sync::mpsc;
@@ -43,23 +43,18 @@ pub(super) struct Readers(Mutex<BTreeMap<ContainerRef, TaskTracker>>);
 impl Readers {
     /// Counts as a reader until it is dropped.
     fn add(&self, id: &ContainerRef) -> TaskTrackerToken {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|_, readers| !readers.is_empty());
         all.entry(id.clone()).or_default().token()
     }
 
     /// Waits until the readers of an ended container have read its log.
     pub(super) async fn finish(&self, id: &ContainerRef) {
-        let Some(readers) = self.lock().remove(id) else { return };
+        let Some(readers) = self.0.lock().remove(id) else { return };
         readers.close();
         if timeout(LAST_LINES_TIMEOUT, readers.wait()).await.is_err() {
             tracing::debug!("container {} of pod {} is removed while its log is read", id.container, id.uid);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ContainerRef, TaskTracker>> {
-        // No change of the map can be left half done.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -291,7 +286,7 @@ mod tests {
 
         let _stalled = readers.add(&id);
         readers.finish(&id).await;
-        assert!(readers.lock().is_empty());
+        assert!(readers.0.lock().is_empty());
     }
 
     #[test]

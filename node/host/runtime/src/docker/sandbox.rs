@@ -2,12 +2,10 @@
 //! networking. The pod's containers join it, and the daemon creates its network interfaces. Its address is read from
 //! the kernel, since an engine's labels are immutable.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -238,7 +236,7 @@ impl DockerEngine {
 
     /// The pid of a pod's sandbox.
     fn sandbox_of(&self, uid: &str) -> Option<i64> {
-        let sandboxes = self.sandboxes();
+        let sandboxes = self.sandboxes.lock();
         let of_pod: Vec<i64> = sandboxes.iter().filter(|(id, _)| *id.uid == *uid).map(|(_, pid)| *pid).collect();
         drop(sandboxes);
         // The newest first.
@@ -275,12 +273,6 @@ impl DockerEngine {
         let info = docker.info().await?;
         self.is_rootless.store(installed::is_rootless(&info), Ordering::Relaxed);
         Ok(())
-    }
-
-    /// The pids of running sandboxes, as reported by the engine.
-    pub(super) fn sandboxes(&self) -> std::sync::MutexGuard<'_, BTreeMap<ContainerRef, i64>> {
-        // Single insertions and removals cannot be left half done.
-        self.sandboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde_json::json;
 use skein_model::runtime::{ContainerRef, ContainerSpec, ContainerState};
 use tokio::io::AsyncWrite;
@@ -45,7 +46,7 @@ pub(super) struct Held(Arc<Mutex<BTreeMap<ContainerRef, Streams>>>);
 
 impl Held {
     pub(super) fn take(&self, id: &ContainerRef) -> Option<Streams> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id)
+        self.0.lock().remove(id)
     }
 }
 
@@ -56,7 +57,7 @@ impl DockerEngine {
         let path = path(docker, &format!("containers/{engine_id}/attach?{query}&detachKeys="));
         let connection = hijack(self.connection.address(), &path, None).await?;
         let (held, id) = (self.held.clone(), spec.id.clone());
-        held.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id.clone(), (engine_id.to_owned(), connection));
+        held.0.lock().insert(id.clone(), (engine_id.to_owned(), connection));
         tokio::spawn(async move {
             tokio::time::sleep(HOLD_LIMIT).await;
             held.take(&id);

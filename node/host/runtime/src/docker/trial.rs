@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, HostConfig};
 use bollard::query_parameters::{CreateContainerOptions, ListContainersOptions, StartContainerOptions};
+use parking_lot::Mutex;
 use skein_model::fitness::Processes;
 use skein_model::runtime::ContainerRef;
 use tokio::time::Instant;
@@ -61,21 +62,16 @@ struct State {
 }
 
 impl Trials {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Each change leaves it whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Has the engine tried soon, unless a start succeeds.
     pub(super) fn suspect(&self) {
-        self.state().unproven_since.get_or_insert_with(Instant::now);
+        self.0.lock().unproven_since.get_or_insert_with(Instant::now);
     }
 
     /// Notes a start, and whether it succeeds.
     pub(super) async fn observe<T, E>(&self, start: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         self.suspect();
         let started = start.await?;
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.unproven_since = None;
         state.last_start = Some(Instant::now());
         Ok(started)
@@ -83,16 +79,16 @@ impl Trials {
 
     pub(super) fn note_process(&self, id: &ContainerRef, pid: i64) {
         if let Some(started) = start_of(pid) {
-            self.state().processes.insert(id.clone(), (pid, started));
+            self.0.lock().processes.insert(id.clone(), (pid, started));
         }
     }
 
     pub(super) fn forget(&self, id: &ContainerRef) {
-        self.state().processes.remove(id);
+        self.0.lock().processes.remove(id);
     }
 
     pub(super) fn set_dir(&self, dir: &str) {
-        self.state().dir = Some(dir.into());
+        self.0.lock().dir = Some(dir.into());
     }
 }
 
@@ -106,7 +102,7 @@ impl DockerEngine {
 
     /// Tries a start, if those of pods have not succeeded lately.
     pub(crate) async fn try_start(&self) -> Result<(), String> {
-        let is_due = self.trials.state().unproven_since.is_some_and(|since| since.elapsed() >= TRY_AFTER);
+        let is_due = self.trials.0.lock().unproven_since.is_some_and(|since| since.elapsed() >= TRY_AFTER);
         if !is_due || self.lacks_network().is_some() {
             return Ok(());
         }
@@ -120,19 +116,19 @@ impl DockerEngine {
 
     /// When it last started a container, be that a pod's or a trial's.
     pub(crate) fn last_start(&self) -> Option<Instant> {
-        self.trials.state().last_start
+        self.trials.0.lock().last_start
     }
 
     /// Those of a remote engine cannot be seen.
     pub(crate) fn processes(&self) -> Processes {
-        let known = self.trials.state().processes.clone();
+        let known = self.trials.0.lock().processes.clone();
         let local = known.into_iter().filter(|_| !self.is_remote.load(Ordering::Relaxed));
         local.map(|(id, (pid, started))| (id, start_of(pid) == Some(started))).collect()
     }
 
     /// Where it keeps its images and containers, if that is on this machine.
     pub(crate) fn dir(&self) -> Option<PathBuf> {
-        self.trials.state().dir.clone().filter(|_| !self.is_remote.load(Ordering::Relaxed))
+        self.trials.0.lock().dir.clone().filter(|_| !self.is_remote.load(Ordering::Relaxed))
     }
 
     /// How much each pod's containers have written to their own file systems.

@@ -3,7 +3,6 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -51,7 +50,7 @@ impl DockerEngine {
 
     /// Those whose control groups are seen from here. The engine is asked only where the groups of new ones are.
     async fn counted_by_kernel(&self, docker: &Api, ours: &BTreeMap<ContainerRef, String>) -> Counters {
-        let mut known = std::mem::take(&mut *self.groups());
+        let mut known = std::mem::take(&mut *self.groups.lock());
         known.retain(|id, _| ours.contains_key(id));
         let new: Vec<(ContainerRef, String)> =
             ours.iter().filter(|(id, _)| !known.contains_key(*id)).map(|(id, of)| (id.clone(), of.clone())).collect();
@@ -75,13 +74,8 @@ impl DockerEngine {
             (known, counters)
         });
         let Ok((known, counters)) = read.await else { return Counters::new() };
-        *self.groups() = known;
+        *self.groups.lock() = known;
         counters
-    }
-
-    fn groups(&self) -> std::sync::MutexGuard<'_, BTreeMap<ContainerRef, Option<Group>>> {
-        // It is only ever replaced as a whole.
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

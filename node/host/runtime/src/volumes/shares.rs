@@ -14,8 +14,8 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use skein_model::runtime::storage::{NfsExport, SmbMount};
 
 use self::helper::Job;
@@ -41,7 +41,7 @@ impl Shares {
     /// Mounts a pod's share, unless it is mounted. Errors are user-facing messages, here and below.
     pub(super) fn mount(&self, uid: &str, volume: &str, mount: &SmbMount) -> Result<(), String> {
         let target = self.root.join(uid).join(volume);
-        self.wanted().insert(target.clone(), mount.clone());
+        self.wanted.lock().insert(target.clone(), mount.clone());
         ensure_mounted(&target, mount)
     }
 
@@ -55,7 +55,7 @@ impl Shares {
     /// Where a part of a pod's share is on the host. The share is mounted again if somebody has unmounted it.
     pub(super) fn source(&self, uid: &str, volume: &str, part: &Path) -> Result<PathBuf, String> {
         let root = self.root.join(uid).join(volume);
-        let mount = self.wanted().get(&root).cloned();
+        let mount = self.wanted.lock().get(&root).cloned();
         ensure_mounted(&root, &mount.ok_or_else(|| format!("volume \"{volume}\" is not mounted"))?)?;
         if part.as_os_str().is_empty() {
             return Ok(root);
@@ -67,7 +67,7 @@ impl Shares {
     /// Unmounts the shares of a pod. Their files stay as they are.
     pub(super) fn unmount(&self, uid: &str) -> Result<(), String> {
         let pod = self.root.join(uid);
-        self.wanted().retain(|target, _| !target.starts_with(&pod));
+        self.wanted.lock().retain(|target, _| !target.starts_with(&pod));
         let failed = |error: io::Error| format!("{}: {error}", pod.display());
         let entries = match fs::read_dir(&pod) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -99,11 +99,6 @@ impl Shares {
     /// Removes the folder of the mount points, if it is there and empty.
     pub(super) fn close(&self) {
         let _ = fs::remove_dir(&self.root);
-    }
-
-    fn wanted(&self) -> MutexGuard<'_, BTreeMap<PathBuf, SmbMount>> {
-        // Single insertions and removals cannot be left half done.
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

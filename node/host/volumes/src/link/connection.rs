@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::io::{self, Write as _};
 use std::ops::Range;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::{Item, Link, Phase, State};
@@ -15,7 +14,7 @@ use crate::channel::{self, Reader, Writer};
 use crate::mirror::{Mirror, is_unrepaired};
 use crate::store::{self, HASH_BYTES, OPEN, Store};
 use crate::wire::{self, Hello, ToCopy, ToPrimary};
-use crate::{EXTENT_BYTES, invalid, lock};
+use crate::{EXTENT_BYTES, invalid};
 
 /// The pause before dialling again. It doubles from the first to the second while that fails.
 const REDIAL_AFTER: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
@@ -56,10 +55,10 @@ impl Link {
     /// Keeps the copy connected until the link is closed. Fails when the copy has seen a later epoch.
     pub(crate) fn run(&self, caller: &Caller<'_>) -> io::Result<()> {
         let mut pause = REDIAL_AFTER[0];
-        while !lock(&self.state).is_closed {
-            let flushed = lock(&self.state).flushed;
+        while !self.state.lock().is_closed {
+            let flushed = self.state.lock().flushed;
             let outcome = self.connect(caller);
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.disconnect();
             let is_unreadable = outcome.as_ref().is_err_and(is_unrepaired);
             match outcome {
@@ -83,10 +82,10 @@ impl Link {
 
     /// One connection. Returns the message with which the copy ended it.
     fn connect(&self, caller: &Caller<'_>) -> io::Result<ToPrimary> {
-        let (mirror, peer) = (caller.mirror, lock(&self.state).peer.clone());
+        let (mirror, peer) = (caller.mirror, self.state.lock().peer.clone());
         let (socket, mut reader, mut writer) = channel::dial(&peer.addresses, &mirror.secret, &peer.key)?;
-        lock(&self.state).socket = Some(socket.try_clone()?);
-        let flushes = wire::encode_flushes(lock(&self.state).flushes.as_ref());
+        self.state.lock().socket = Some(socket.try_clone()?);
+        let flushes = wire::encode_flushes(self.state.lock().flushes.as_ref());
         wire::send(&mut writer, &ToCopy::Hello(caller.hello.clone()), &flushes).and_then(|()| writer.flush())?;
         // The copy may first have to finish an earlier catch-up.
         socket.set_read_timeout(None)?;
@@ -105,7 +104,7 @@ impl Link {
                 sent
             });
             let last = self.listen(mirror, &mut reader);
-            lock(&self.state).disconnect();
+            self.state.lock().disconnect();
             self.work.notify_all();
             // In any other case the reader knows best why the connection ended.
             match sender.join() {
@@ -117,7 +116,7 @@ impl Link {
 
     /// From here on every write reaches the copy. What it lacks from before shows in the stamps.
     fn begin_catch_up(&self, store: &Store, theirs: &[u64], has_sums: bool) -> io::Result<CatchUp> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let ours = store.stamps();
         if theirs.len() < ours.len() || state.is_closed {
             return Err(invalid("the replica is too small, or no longer needed"));
@@ -137,11 +136,11 @@ impl Link {
         let mut body = Vec::new();
         loop {
             let message = wire::receive(reader, &mut body)?;
-            lock(&self.state).heard = Some(Instant::now());
+            self.state.lock().heard = Some(Instant::now());
             match message {
                 ToPrimary::Heartbeat => {}
                 ToPrimary::Flushed(ticket) => {
-                    let mut state = lock(&self.state);
+                    let mut state = self.state.lock();
                     state.flushed = state.flushed.max(ticket.min(state.ticket));
                     state.problem.clear();
                     drop(state);
@@ -158,7 +157,7 @@ impl Link {
                     );
                 }
                 ToPrimary::Checked(extent) => {
-                    let mut state = lock(&self.state);
+                    let mut state = self.state.lock();
                     // An empty body says that the copy cannot check it now.
                     state.checked = Some((extent, postcard::from_bytes(&body).ok()));
                     state.comparing = state.comparing.saturating_sub(1);
@@ -172,7 +171,7 @@ impl Link {
 
     /// Marks the pieces of an extent that differ.
     fn compared(&self, extent: u32, differs: impl Iterator<Item = bool>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.phase == Phase::Copying {
             let starts = span(extent).step_by(PIECE_BYTES).zip(differs).filter(|(_, differs)| *differs);
             starts.for_each(|(start, _)| state.add(&(start..start + PIECE_BYTES as u64)));
@@ -183,7 +182,7 @@ impl Link {
     }
 
     fn give_way(&self, mirror: &Mirror, begun: Instant) {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let may_wait = state.phase == Phase::Copying && state.differing.1 > 0 && state.peer.required.is_none();
         drop(state);
         if may_wait {
@@ -194,11 +193,11 @@ impl Link {
     fn send(&self, mirror: &Mirror, writer: &mut Writer, mut catch_up: CatchUp) -> io::Result<()> {
         let (mut buffer, mut is_idle) = (vec![0; MAX_RUN_BYTES], false);
         loop {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let job = loop {
                 match next_job(&mut state, &mut catch_up) {
                     _ if state.phase == Phase::Down => return Ok(()),
-                    Job::Idle if is_idle => state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner),
+                    Job::Idle if is_idle => self.work.wait(&mut state),
                     job => break job,
                 }
             };

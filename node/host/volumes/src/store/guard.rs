@@ -14,7 +14,6 @@ use rustix::io::Errno;
 use skein_values::lineage::Flushes;
 
 use super::{DATA, MAP, OPEN, Store, trailer};
-use crate::lock;
 
 /// What another program has done to the copy in a directory.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +33,7 @@ impl Store {
     /// Fails if another program has moved or overwritten the copy.
     pub(crate) fn check_files(&self) -> io::Result<()> {
         self.check_paths()?;
-        let is_own = self.has_trailer(&lock(&self.flushes));
+        let is_own = self.has_trailer(&self.flushes.lock());
         if is_own { Ok(()) } else { Err(self.note_overwritten()) }
     }
 

@@ -16,7 +16,7 @@ use super::{OPEN, Store};
 use crate::blocks::{self, BLOCKS, by_extent, span};
 use crate::health::{BadBlock, Health};
 use crate::sums::{self, Page};
-use crate::{BLOCK_BYTES, EXTENT_BYTES, files, lock};
+use crate::{BLOCK_BYTES, EXTENT_BYTES, files};
 
 /// The most pages of one stripe in memory. Beyond it they wait in the file, under a stamp that counts for this opening alone.
 const MAX_PAGES: usize = 32;
@@ -153,12 +153,12 @@ impl Store {
     }
 
     pub(crate) fn health(&self) -> Health {
-        lock(&self.health).clone()
+        self.health.lock().clone()
     }
 
     /// Changes the health, and saves it if `change` returns true.
     pub(crate) fn update_health(&self, change: impl FnOnce(&mut Health) -> bool) {
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         if change(&mut health)
             && let Err(error) = health.write(&self.dir)
         {
@@ -289,7 +289,7 @@ impl Store {
         let mut bytes = vec![0; if is_hole { 0 } else { EXTENT_BYTES as usize }];
         self.data.read_exact_at(&mut bytes, span(extent).start)?;
         let mut page = sums::of_extent(&bytes);
-        for (at, block) in lock(&self.health).bad.range(span(extent)) {
+        for (at, block) in self.health.lock().bad.range(span(extent)) {
             if page[index(*at)] == block.found {
                 page[index(*at)] = block.expected;
             }

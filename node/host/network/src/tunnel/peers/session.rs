@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use boringtun::noise::{Tunn, TunnResult};
 
-use super::{INITIATION, Peer, lock};
+use super::{INITIATION, Peer};
 use crate::tunnel::userspace::{DATA, PACKET_BYTES};
 
 /// Longer than a round trip by satellite.
@@ -62,7 +62,7 @@ impl Peer {
     pub(in crate::tunnel) fn withholds(&self, now: Instant, message: &[u8]) -> bool {
         self.yields
             && message.first() == Some(&INITIATION)
-            && lock(&self.place).answered.is_some_and(|at| now < at + CONFIRM_TIMEOUT)
+            && self.place.lock().answered.is_some_and(|at| now < at + CONFIRM_TIMEOUT)
     }
 
     fn send_waiting(&self, now: Instant, tunnel: &mut Tunn, mut send: impl FnMut(&[u8])) {

@@ -49,16 +49,16 @@ impl DockerEngine {
             let info = self.deferred.get(id)?.info();
             return Some(self.readdress(network, links).await.map(|()| info));
         }
-        if self.sandboxes().contains_key(id) {
+        if self.sandboxes.lock().contains_key(id) {
             return None;
         }
         if !network.may_defer || !self.gate_support.works().await {
-            self.deferred.state().empty.insert(id.clone());
+            self.deferred.0.lock().empty.insert(id.clone());
             return None;
         }
         let deferred = Deferred { network: network.clone(), is_used: false, gated: None, turn: Arc::default() };
         let info = deferred.info();
-        self.deferred.state().by_id.insert(id.clone(), deferred);
+        self.deferred.0.lock().by_id.insert(id.clone(), deferred);
         Some(Ok(info))
     }
 
@@ -92,10 +92,10 @@ impl DockerEngine {
                 ledger.check_again(id);
             }
         }
-        let is_first = self.deferred.state().empty.contains(id);
+        let is_first = self.deferred.0.lock().empty.contains(id);
         if is_first {
             links.link_with_policies(&id.uid).await.map_err(JoinError::Network)?;
-            self.deferred.state().empty.remove(id);
+            self.deferred.0.lock().empty.remove(id);
         }
         ledger.check_lease(&spec.id).map_err(StartError::create)?;
         Ok(self.start_joining(&docker, spec, Joins::AsSpecified).await?)

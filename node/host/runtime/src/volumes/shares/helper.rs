@@ -6,11 +6,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skein_kernel::mount::Context;
 use skein_model::runtime::storage::{NfsExport, SmbMount};
@@ -55,7 +55,7 @@ pub(super) enum Job {
 
 /// Has a child do a job. The error is a user-facing message.
 pub(super) fn run(job: &Job) -> Result<PathBuf, String> {
-    let stuck = || STUCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let stuck = || STUCK.lock();
     stuck().retain_mut(|child| matches!(child.try_wait(), Ok(None)));
     let limit = match job {
         Job::Unmount { .. } => UNMOUNT_TIMEOUT,
