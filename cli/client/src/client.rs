@@ -16,9 +16,7 @@ use std::time::{Duration, SystemTime};
 use futures::stream::BoxStream;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Body, Bytes, Frame, Incoming};
-use hyper::client::conn::http1;
 use hyper::{Method, Request, Response, header};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 pub use skein_values::url::encode;
 use skein_wire::{SOCKET_FILE, clones};
@@ -340,12 +338,8 @@ impl Client {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let stream = self.connect().await?;
-        let broken = |error: hyper::Error| ClientError::Broken(error.to_string());
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // The connection ends with the response body, which reports its errors.
-        tokio::spawn(async move { drop(connection.await) });
-        let answer = tokio::time::timeout(self.limit, sender.send_request(request)).await;
-        answer.map_err(|_| ClientError::Late(self.limit))?.map_err(broken)
+        let response = tokio::time::timeout(self.limit, skein_http::send(stream, request)).await;
+        response.map_err(|_| ClientError::Late(self.limit))?.map_err(|error| ClientError::Broken(error.to_string()))
     }
 
     /// A request with the headers that all have.

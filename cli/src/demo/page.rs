@@ -56,10 +56,8 @@ pub(crate) async fn serve(flags: ServeFlags) -> Result<(), Failure> {
 pub(crate) async fn visit(ip: &str) -> Option<String> {
     let read = async {
         let stream = TcpStream::connect((ip.parse::<IpAddr>().ok()?, PORT)).await.ok()?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
-        tokio::spawn(async move { drop(connection.await) });
         let request = Request::get("/").header(header::HOST, ip).body(Empty::<Bytes>::new()).ok()?;
-        let answer = sender.send_request(request).await.ok()?;
+        let answer = skein_http::send(stream, request).await.ok()?;
         let body = Limited::new(answer.into_body(), PAGE_BYTES).collect().await.ok()?.to_bytes();
         Some(String::from_utf8_lossy(&body).lines().next()?.to_owned())
     };

@@ -9,9 +9,7 @@ use std::path::PathBuf;
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
 use hyper::{Method, Request, Response, header};
-use hyper_util::rt::TokioIo;
 use skein_wire::SOCKET_FILE;
 
 use crate::client::{Client, ClientError};
@@ -65,11 +63,7 @@ impl OwnNode {
             .map_err(|error| ClientError::Broken(error.to_string()))?;
         let stream = crate::platform::connect_socket(&self.socket).await;
         let stream = stream.map_err(|source| ClientError::NoDaemon { socket: self.socket.clone(), source })?;
-        let broken = |error: hyper::Error| ClientError::Broken(error.to_string());
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // The connection ends with the response body, which reports its errors.
-        tokio::spawn(async move { drop(connection.await) });
-        sender.send_request(request).await.map_err(broken)
+        skein_http::send(stream, request).await.map_err(|error| ClientError::Broken(error.to_string()))
     }
 }
 

@@ -154,14 +154,11 @@ fn repeatable(mut failed: TrySendError<Request<Upload>>, is_new: bool) -> Result
 }
 
 async fn connect_http1(target: &Target) -> io::Result<SendRequest<Upload>> {
-    let stream = TokioIo::new(connect::open(target, false).await?);
+    let stream = connect::open(target, false).await?;
     let mut builder = http1::Builder::new();
     // Copying into one buffer costs less than a vectored write.
     builder.writev(false).preserve_header_case(true).title_case_headers(true);
-    let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
-    // Its errors reach the request or the body that they concern.
-    tokio::spawn(connection.with_upgrades());
-    Ok(sender)
+    skein_http::handshake(&builder, stream).await.map_err(io::Error::other)
 }
 
 async fn connect_http2(target: &Target) -> io::Result<http2::SendRequest<Upload>> {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper::Request;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use skein_model::runtime::ProbeError;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -124,22 +123,12 @@ async fn ask(
 }
 
 async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     place: &ProbeUrl,
     request: Request<Empty<Bytes>>,
 ) -> Result<(u16, Option<String>), String> {
-    let description = |error: hyper::Error| format!("HTTP with {}: {error}", place.authority());
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(description)?;
-    // The connection does the work while the answer is awaited, and may end with it; it goes with this function.
-    let answer = sender.send_request(request);
-    tokio::pin!(answer);
-    let answer = tokio::select! {
-        biased;
-        answer = &mut answer => answer,
-        _ = connection => answer.await,
-    };
-    let answer = answer.map_err(description)?;
+    let answer = skein_http::send(stream, request).await;
+    let answer = answer.map_err(|error| format!("HTTP with {}: {error}", place.authority()))?;
     let location = answer.headers().get("location").map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     Ok((answer.status().as_u16(), location.filter(|location| !location.is_empty())))
 }
