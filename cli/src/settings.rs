@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum as _;
 pub(crate) use skein_client::failure::failure;
 pub(crate) use skein_client::local_node::{ROOT_DATA_DIR, data_dir};
+use skein_client::text_file;
 use skein_node::daemon::{DaemonConfig, DeviceSettings, PodRange};
 use skein_pki::seal::Opener;
 use toml::{Table, Value};
@@ -144,7 +145,7 @@ fn opener(flags: &OpenerFlags, vars: &OpenerVars, file: &FileSettings) -> Result
 
 fn read_file(config: Option<&Path>, data_dir: &Path) -> Result<FileSettings, Failure> {
     let path = config.map_or_else(|| data_dir.join(FILE_NAME), Path::to_owned);
-    match std::fs::read_to_string(&path) {
+    match text_file::read(&path) {
         Ok(text) => FileSettings::read(&path, &text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && config.is_none() => Ok(FileSettings::default()),
         Err(error) => Err(Failure::usage(format!("the settings' file {}: {error}", path.display()))

@@ -17,6 +17,7 @@ pub mod prompt;
 mod report;
 pub mod screen;
 pub mod table;
+pub mod text_file;
 mod ui;
 pub mod units;
 pub mod verbs;

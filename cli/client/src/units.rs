@@ -2,40 +2,24 @@
 
 use std::time::Duration;
 
+pub use skein_values::duration::format_short as short;
+
 /// The longest name of a node: it is also the value of a label.
 const NAME_LIMIT: usize = 63;
 
 /// Reads a duration such as `90s`, `30m`, `1h30m` or `7d`.
 ///
 /// # Errors
-/// When it is invalid, zero or too large.
+/// When it is invalid, zero, too large, or not a whole number of seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("\"{text}\" is not a duration; write it like 90s, 30m, 1h30m or 7d");
-    let mut seconds: u64 = 0;
-    let mut number = String::new();
-    for c in text.chars() {
-        if c.is_ascii_digit() {
-            number.push(c);
-            continue;
-        }
-        let unit: u64 = match c {
-            's' => 1,
-            'm' => 60,
-            'h' => 3600,
-            'd' => 24 * 3600,
-            _ => return Err(wrong()),
-        };
-        let count: u64 = number.parse().map_err(|_| wrong())?;
-        number.clear();
-        seconds = count.checked_mul(unit).and_then(|more| seconds.checked_add(more)).ok_or_else(wrong)?;
-    }
-    if !number.is_empty() {
-        return Err(format!("\"{text}\" has no unit; write it like 90s, 30m, 1h30m or 7d"));
-    }
-    if seconds == 0 {
-        return Err(wrong());
-    }
-    Ok(Duration::from_secs(seconds))
+    let problem = match skein_values::duration::parse_flag(text) {
+        // The API takes whole seconds.
+        Some(duration) if duration.subsec_nanos() != 0 => "is not a whole number of seconds",
+        Some(duration) if !duration.is_zero() => return Ok(duration),
+        _ if text.ends_with(|c: char| c.is_ascii_digit()) => "has no unit",
+        _ => "is not a duration",
+    };
+    Err(format!("\"{text}\" {problem}; write it like 90s, 30m, 1h30m or 7d"))
 }
 
 /// Parses a grace period: a duration or `0`.
@@ -69,17 +53,6 @@ pub fn node_name(text: &str) -> Result<String, String> {
 /// When it has another.
 pub fn site_name(text: &str) -> Result<String, String> {
     node_name(text).map_err(|rule| rule.replacen("node", "site", 1))
-}
-
-/// A duration in short form, such as `9m50s`: its two largest units.
-pub fn short(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    match seconds {
-        0..60 => format!("{seconds}s"),
-        60..3600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
-        3600..86_400 => format!("{}h{:02}m", seconds / 3600, seconds / 60 % 60),
-        _ => format!("{}d{:02}h", seconds / 86_400, seconds / 3600 % 24),
-    }
 }
 
 /// Parses an IP address with or without the port for peers.
@@ -124,7 +97,8 @@ mod tests {
         assert_eq!(seconds("90s"), Ok(90));
         assert_eq!(seconds("1h30m"), Ok(5400));
         assert_eq!(seconds("7d"), Ok(7 * 86_400));
-        for wrong in ["", "h", "10", "1h30", "-1s", "1w", "0s", "99999999999999999999d", "300000000000000000d", "1 h"] {
+        assert_eq!(seconds("30m1h"), Ok(5400));
+        for wrong in ["", "h", "10", "1h30", "-1s", "500ms", "0s", "99999999999999999999d", "300000000000000000d"] {
             assert!(seconds(wrong).is_err(), "{wrong}");
         }
     }
@@ -138,11 +112,5 @@ mod tests {
         for wrong in ["", "-a", "a-", "A", "a b", "a..b", "ä", "a_b", &long] {
             assert!(node_name(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn durations_are_shown_by_their_two_largest_units() {
-        let shown = |seconds| short(Duration::from_secs(seconds));
-        assert_eq!([shown(9), shown(590), shown(3660), shown(90_000)], ["9s", "9m50s", "1h01m", "1d01h"]);
     }
 }

@@ -1,6 +1,5 @@
 //! The demo's manifest, embedded from `examples/`.
 
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::client::Client;
@@ -25,9 +24,7 @@ impl Manifest {
     /// # Errors
     /// When the embedded manifest is invalid.
     pub(crate) fn web() -> Result<Self, Failure> {
-        let objects: Result<Vec<Value>, _> =
-            serde_yaml_ng::Deserializer::from_str(TEXT).map(Value::deserialize).collect();
-        let objects = objects.map_err(|error| Failure::new(format!("{FILE}: {error}")))?;
+        let objects = skein_compose::parse_yaml(FILE, TEXT).map_err(|problem| Failure::new(problem.to_string()))?;
         Ok(Manifest { objects })
     }
 

@@ -1,10 +1,10 @@
 //! `join`: reads a code or token, exchanges a code for a token, and gives a client its kubeconfig. A node continues in
 //! `daemon`.
 
-use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use skein_client::text_file;
 use skein_gossip::Keypair;
 use skein_members::joining::{Code, joiner};
 use skein_members::requests::TokenRole;
@@ -132,8 +132,7 @@ impl Ticket {
 }
 
 fn read(from: impl std::io::Read) -> std::io::Result<String> {
-    let mut text = String::new();
-    from.take(TICKET_BYTES).read_to_string(&mut text).map(|_| text)
+    text_file::read_from(from.take(TICKET_BYTES))
 }
 
 /// The current user's login name.

@@ -5,6 +5,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::Path;
 
 use serde_json::json;
+use skein_client::text_file;
 use skein_status::notify::{Listed, MAX_URL_BYTES, Request, Target};
 
 use crate::args::notify::NotifyVerb;
@@ -92,20 +93,19 @@ fn table(targets: Vec<Listed>, well: &str) -> Vec<String> {
 
 /// Reads a file, or else a line of stdin.
 fn read_url(file: Option<&Path>) -> Result<String, Failure> {
-    let mut url = String::new();
     let read = match file {
-        Some(path) => File::open(path).and_then(|file| file.take(MAX_READ_BYTES).read_to_string(&mut url)),
+        Some(path) => File::open(path).and_then(|file| text_file::read_from(file.take(MAX_READ_BYTES))),
         None => {
             if io::stdin().is_terminal() {
                 // Stderr may be closed.
                 let _ = io::stderr().write_all(b"URL: ");
             }
-            io::stdin().lock().take(MAX_READ_BYTES).read_line(&mut url)
+            let mut line = String::new();
+            io::stdin().lock().take(MAX_READ_BYTES).read_line(&mut line).map(|_| line)
         }
     };
     // The path is not repeated: it may be the URL, given to the wrong flag.
-    read.map_err(|error| Failure::usage(format!("cannot read the URL: {error}")).next("check the file or the pipe"))?;
-    Ok(url)
+    read.map_err(|error| Failure::usage(format!("cannot read the URL: {error}")).next("check the file or the pipe"))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use skein_client::text_file;
 use skein_client::verbs::confirm;
 use skein_status::votes::{Rule, SET_WITNESS, Voter, Votes, WitnessHealth};
 use skein_witness::{Outcome, ROUTE, Request, SMB_PASSWORD, Setting, Waiting};
@@ -99,7 +100,7 @@ fn setting(url: &str, password_file: Option<&Path>) -> Result<Setting, Failure> 
         if !url.starts_with("smb://") || !url.contains('@') {
             return Err(Failure::usage("--password-file is for the user of a share").next("name smb://USER@HOST/SHARE"));
         }
-        let text = std::fs::read_to_string(path);
+        let text = text_file::read(path);
         let text = text.map_err(|error| Failure::usage(format!("{} cannot be read: {error}", path.display())))?;
         return with(Some(text.trim_end_matches(['\r', '\n'])));
     }

@@ -21,6 +21,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::ClientError;
 use crate::failure::Failure;
+use crate::text_file;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
@@ -98,7 +99,9 @@ impl Remote {
         let server =
             server.filter(|server| server.scheme_str() == Some("https")).ok_or("its server is no https:// URL")?;
         let token = match (user["token"].as_str(), user["tokenFile"].as_str()) {
-            (None, Some(file)) => Some(String::from_utf8_lossy(&read(directory, file)?).into_owned()),
+            (None, Some(file)) => {
+                Some(text_file::read(&directory.join(file)).map_err(|error| format!("{file}: {error}"))?)
+            }
             (token, _) => token.map(str::to_owned),
         };
         let authorization = token.map(|token| HeaderValue::try_from(format!("Bearer {}", token.trim()))).transpose();
@@ -164,30 +167,21 @@ impl Remote {
 }
 
 fn read_file(path: &Path) -> Result<Value, Failure> {
-    let bytes = fs::read(path).map_err(|error| unusable(path, &error.to_string()))?;
-    parse_yaml(&decode(&bytes)).map_err(|why| unusable(path, &why))
+    let text = text_file::read(path).map_err(|error| unusable(path, &error.to_string()))?;
+    parse_yaml(&text).map_err(|why| unusable(path, &why))
 }
 
 fn parse_yaml(text: &str) -> Result<Value, String> {
-    let line = |error: serde_yaml_ng::Error| error.location().map_or(1, |at| at.line());
-    serde_yaml_ng::from_str(text).map_err(|error| format!("line {} is not YAML", line(error)))
+    match skein_compose::parse_yaml("", text) {
+        Ok(documents) => Ok(documents.into_iter().next().unwrap_or_default()),
+        // The parser's message could quote a credential.
+        Err(problem) => Err(format!("line {} is not YAML", problem.line().max(1))),
+    }
 }
 
 fn unusable(path: &Path, why: &str) -> Failure {
     Failure::usage(format!("the kubeconfig {} cannot be used: {why}", path.display()))
         .next("make one on a node, with: sudo skein kubeconfig > skein.yaml")
-}
-
-/// PowerShell's `>` writes UTF-16, and Windows' editors add a byte order mark.
-fn decode(bytes: &[u8]) -> String {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    match bytes {
-        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    }
 }
 
 fn read(directory: &Path, file: &str) -> Result<Vec<u8>, String> {
@@ -227,13 +221,18 @@ pub(crate) mod tests {
 
     #[test]
     fn a_kubeconfig_is_read_in_every_encoding_that_shells_write() {
+        let file = tempfile::NamedTempFile::new().unwrap();
         let windows = format!("\u{feff}{}", KUBECONFIG.replace('\n', "\r\n"));
         let wide = |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
         for bytes in [KUBECONFIG.into(), windows.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
-            let remote = Remote::parse(&decode(&bytes), Path::new("")).unwrap();
+            fs::write(file.path(), bytes).unwrap();
+            let remote = Remote::load(file.path()).unwrap();
             assert_eq!((remote.server().as_str(), remote.namespace()), ("127.0.0.1:1", "shop"));
             assert!(!format!("{remote:?}").contains("hush"));
         }
+        fs::write(file.path(), [KUBECONFIG.as_bytes(), b"# caf\xE9\n"].concat()).unwrap();
+        let expected = unusable(file.path(), "line 5 is not valid UTF-8; save the file as UTF-8");
+        assert_eq!(Remote::load(file.path()).unwrap_err(), expected);
     }
 
     #[test]

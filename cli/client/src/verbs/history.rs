@@ -6,6 +6,7 @@ use crate::units::now_ms;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skein_history::report::{Blame, Change, Item, List, Merge, Trashed};
+use skein_values::decimal_size;
 
 use super::names;
 use crate::args::history::{BlameFlags, Common, DiffFlags, HistoryFlags, TrashAction, TrashFlags};
@@ -213,9 +214,9 @@ pub(super) async fn trash(client: Client, flags: TrashFlags) -> Result<(), Failu
     }
     let row = |it: Trashed| {
         let data = it.data.map(|data| {
-            format!("{} of data on {}, for {}", size(data.bytes), data.machines.join(", "), left(data.until_ms))
+            format!("{} of data on {}, for {}", decimal_size(data.bytes), data.machines.join(", "), left(data.until_ms))
         });
-        let (note, bytes) = (it.missing.or(data).unwrap_or_default(), size(it.bytes as u64));
+        let (note, bytes) = (it.missing.or(data).unwrap_or_default(), decimal_size(it.bytes as u64));
         vec![
             it.about.to_string(),
             it.operation,
@@ -238,7 +239,7 @@ pub(super) async fn trash(client: Client, flags: TrashFlags) -> Result<(), Failu
 async fn name_data(client: &Client) -> Result<bool, Failure> {
     let List::<Trashed> { items, mut warnings } = read(client.get("/skein/v1/trash").await.map_err(failure)?)?;
     warnings.extend(items.iter().filter_map(|it| {
-        let bytes = size(it.data.as_ref()?.bytes);
+        let bytes = decimal_size(it.data.as_ref()?.bytes);
         Some(format!("the trash has {bytes} of data of the deleted claim {}/{}", it.about.namespace, it.about.name))
     }));
     warn(&warnings);
@@ -249,18 +250,11 @@ async fn name_data(client: &Client) -> Result<bool, Failure> {
 fn data_lines(items: &[Trashed]) -> Vec<String> {
     let row = |it: &Trashed| {
         let claim = format!("{}/{}", it.about.namespace, it.about.name);
-        Some(vec![claim, ago(it.deleted_ms), size(it.data.as_ref()?.bytes), it.command.clone()?])
+        Some(vec![claim, ago(it.deleted_ms), decimal_size(it.data.as_ref()?.bytes), it.command.clone()?])
     };
     let table = Table {
         rows: items.iter().filter_map(row).collect(),
         ..Table::new(&["CLAIM", "DELETED", "DATA", "TO BRING BACK THIS CLAIM ALONE, BY ITS UID"])
     };
     if table.rows.is_empty() { Vec::new() } else { [vec![String::new()], table.lines()].concat() }
-}
-
-pub(super) fn size(bytes: u64) -> String {
-    match bytes {
-        ..1_000_000 => format!("{} KB", bytes.div_ceil(1000)),
-        _ => format!("{} MB", bytes / 1_000_000),
-    }
 }

@@ -13,8 +13,9 @@ use hyper::body::{Bytes, Frame};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_executor::images::{self, Images, PullPolicy};
+use skein_values::decimal_size;
 use skein_values::image::short_name;
-use skein_wire::images::{LOGIN_PATH, Permissions, Row, VERBS_PATH, size};
+use skein_wire::images::{LOGIN_PATH, Permissions, Row, VERBS_PATH};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
@@ -136,7 +137,7 @@ fn upload_of(reader: impl AsyncRead + Send + Unpin + 'static) -> Upload {
         let count = reader.read(&mut part).await?;
         part.truncate(count);
         let sent = sent + count as u64;
-        spinner.set_message(format!("{} sent", size(sent)));
+        spinner.set_message(format!("{} sent", decimal_size(sent)));
         Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(part)), (reader, sent, spinner))))
     });
     parts.boxed()

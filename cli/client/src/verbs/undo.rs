@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use skein_history::report::{Change, EarlierData, EndedVolume, Field, UndoRequest, Undone};
 use skein_values::compose::PROGRAM_PREFIX;
+use skein_values::decimal_size;
 
-use super::history::{ago, change_lines, failure, print_lines, read, size, title, warn};
+use super::history::{ago, change_lines, failure, print_lines, read, title, warn};
 use crate::args::history::UndoFlags;
 use crate::client::{Client, ClientError};
 use crate::failure::Failure;
@@ -163,7 +164,7 @@ fn readable(step: &Change) -> Change {
 
 fn snapshot_line(EarlierData { about, taken_ms, bytes, returns }: &EarlierData) -> String {
     let claim = format!("{}/{}", about.namespace, about.name);
-    let snapshot = format!("its snapshot from before the update ({}, {})", size(*bytes), ago(*taken_ms));
+    let snapshot = format!("its snapshot from before the update ({}, {})", decimal_size(*bytes), ago(*taken_ms));
     if *returns {
         format!("data: {claim} gets {snapshot}, without what was written since")
     } else {
@@ -172,7 +173,7 @@ fn snapshot_line(EarlierData { about, taken_ms, bytes, returns }: &EarlierData) 
 }
 
 pub(super) fn volume_line(EndedVolume { about, bytes, fate, .. }: &EndedVolume) -> String {
-    let size = bytes.map_or_else(String::new, |bytes| format!(", {},", size(bytes)));
+    let size = bytes.map_or_else(String::new, |bytes| format!(", {},", decimal_size(bytes)));
     format!("data: the present volume of {}/{}{size} {fate}", about.namespace, about.name)
 }
 

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use skein_values::encoding::decode_text;
 
 /// The largest file that is read, in bytes.
 pub const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -99,8 +100,7 @@ pub(crate) fn read_text(files: &dyn Files, path: &Path) -> Result<String, String
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("{} has more than {} MiB; split it", path.display(), MAX_FILE_BYTES >> 20));
     }
-    let text = String::from_utf8(bytes).map_err(|_| format!("{} is not UTF-8; save it as that", path.display()))?;
-    Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
+    decode_text(&bytes).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// A path as seen from a folder, without `.` and `..`.

@@ -47,3 +47,4 @@ pub use proxy::Neighbours;
 pub use source::Source;
 pub use translate::{Setting, Translation, translate};
 pub use variables::Variables;
+pub use yaml::parse_yaml;

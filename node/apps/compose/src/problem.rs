@@ -31,6 +31,11 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// Counted from 1; 0 for a file as a whole.
+    pub fn line(&self) -> u64 {
+        self.position.line
+    }
+
     pub(crate) fn new(position: &Position, path: &str, what: impl Display) -> Self {
         Problem { position: position.clone(), path: path.to_owned(), what: what.to_string() }
     }

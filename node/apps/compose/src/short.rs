@@ -144,26 +144,7 @@ pub(crate) fn bytes(text: &str) -> Option<i64> {
 
 /// `1m30s`, in nanoseconds.
 pub(crate) fn duration(text: &str) -> Option<u128> {
-    let (mut rest, mut total) = (if text == "0" { "0s" } else { text }, None);
-    let is_number = |c: char| c.is_ascii_digit() || c == '.';
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c| !is_number(c))?);
-        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        let unit = match unit {
-            "ns" => 1,
-            "us" | "µs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => 60 * SECOND,
-            "h" => 3600 * SECOND,
-            "d" => 24 * 3600 * SECOND,
-            "w" => 7 * 24 * 3600 * SECOND,
-            _ => return None,
-        };
-        let part = (number.parse::<f64>().ok()? * unit as f64).round() as u64;
-        (rest, total) = (after, Some(total.unwrap_or(0) + u128::from(part)));
-    }
-    total
+    Some(skein_values::duration::parse_go_with_days(text)?.as_nanos())
 }
 
 /// A time as Go writes it, such as `1h0m0s`.

@@ -132,6 +132,14 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Problem> {
     }
 }
 
+/// The documents of a YAML file that is not a Compose file, such as a kubeconfig.
+///
+/// # Errors
+/// When the text is not YAML, repeats a key, or is too large or too deep.
+pub fn parse_yaml(file: &str, text: &str) -> Result<Vec<Value>, Problem> {
+    Ok(parse(file, text)?.iter().map(Node::to_json).collect())
+}
+
 struct Reader<'a> {
     parser: Parser<&'a [u8]>,
     file: Position,

@@ -10,10 +10,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skein_values::dns::CONFINED_ANNOTATION;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::user::USER_LABEL;
-
-use crate::text;
 
 /// Rule 5: the label.
 pub const SHARED_LABEL: &str = "skein.dev/socket";

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use skein_values::compose::{ONE_OFF_LABEL, PROJECT_LABEL, WORKLOAD_LABEL};
 use skein_values::engine::{self, EngineOptions};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use crate::{Description, id_of, text};
+use crate::{Description, id_of};
 
 /// How the labels begin by which Compose instructs a node. Some have paths of the machine.
 const OWN_LABELS: &str = "compose.skein.dev/";

@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skein_values::compose::WORKLOAD_LABEL;
+use skein_values::json::text;
 
 pub use self::api::{API_VERSION, DockerResponse, Request, RequestError};
 pub use self::circles::{Circles, SHARED_LABEL, SHARED_VALUE};
@@ -112,10 +113,6 @@ impl View {
 /// An object's namespace, and the workload that it is or belongs to.
 fn workload_of(object: &Value) -> (&str, &str) {
     (text(&object["metadata"]["namespace"]), text(&object["metadata"]["labels"][WORKLOAD_LABEL]))
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("")
 }
 
 /// An id as Docker's are: 64 hexadecimal digits.

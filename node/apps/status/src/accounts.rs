@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::words::{list, text};
+use skein_values::json::text;
+
+use super::words::list;
 use super::{Level, Machine, ObjectRef, Remedy, StatusInputs, Trouble, TroubleKind};
 
 /// An account whose conditional writes need a majority.

@@ -1,9 +1,8 @@
 //! Workloads and pods that were admitted before a guard which would refuse them, and templates that nobody has admitted.
 
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::parse_rfc3339;
 
-use super::words::text;
 use super::{Level, Remedy, StatusInputs, Trouble, TroubleKind};
 
 /// A workload or a pod, and what is wrong with its admission.

@@ -9,10 +9,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use super::health::PodHealth;
-use super::words::text;
 use super::{FailedPart, Level, Machine, ObjectRef, StatusInputs, Trouble, TroubleKind};
 
 /// Where the replicas of a claim are.

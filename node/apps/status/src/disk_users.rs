@@ -1,6 +1,7 @@
 //! A disk that fills up, and what fills it.
 
 use serde::{Deserialize, Serialize};
+use skein_values::decimal_size;
 
 use super::machines::about;
 use super::{Machine, Remedy, StatusInputs, Trouble, TroubleKind};
@@ -65,17 +66,7 @@ impl DiskUser {
             DiskUserKind::State => "skein's state and logs",
             DiskUserKind::Other => "other files of that machine",
         };
-        format!("{} for {what}", size(self.bytes))
-    }
-}
-
-/// Bytes that were rounded to two digits, in decimal units.
-fn size(bytes: u64) -> String {
-    let units = [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB")];
-    let (unit, name) = units.into_iter().find(|(unit, _)| bytes >= *unit).unwrap_or((1000, "kB"));
-    match bytes % unit / (unit / 10) {
-        0 => format!("{} {name}", bytes / unit),
-        tenths => format!("{}.{tenths} {name}", bytes / unit),
+        format!("{} for {what}", decimal_size(self.bytes))
     }
 }
 

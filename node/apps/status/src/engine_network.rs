@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
+use skein_values::json::text;
 
-use super::words::{condition, list, text};
+use super::words::{condition, list};
 use super::{Level, StatusInputs, Trouble, TroubleKind};
 
 pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {

@@ -1,8 +1,8 @@
 //! What a machine offers the internet though nobody chose that: it did so before its upgrade, or does not know that it is reached.
 
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use super::words::{list, text};
+use super::words::list;
 use super::{Checkup, Level, ObjectRef, Remedy, StatusInputs, Trouble, TroubleKind};
 
 pub(super) fn troubles(inputs: &StatusInputs) -> Vec<Trouble> {

@@ -10,11 +10,11 @@ use serde_json::Value;
 use skein_values::container_state::{
     BACKOFF_RESET_AFTER, MAX_CRASH_BACKOFF, MIN_CRASH_BACKOFF, OOM_KILLED, READY_TIMEOUT, WaitingReason, is_own_exit,
 };
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::parse_rfc3339;
 
 use crate::State;
-use crate::words::{condition, text};
+use crate::words::condition;
 
 /// The bounds of [`Exit::recovery_time`].
 const MIN_RECOVERY_TIME: Duration = Duration::from_secs(10);

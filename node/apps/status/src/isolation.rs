@@ -1,9 +1,9 @@
 //! Workloads that ask for an isolation which their pods do not get. The Warning at the write is easily missed.
 
 use serde_json::Value;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use super::words::{condition, text};
+use super::words::condition;
 use super::{Level, StatusInputs, Trouble, TroubleKind};
 
 /// Where the kinds that run pods have their spec.

@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use serde_json::Value;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use super::machines::about;
-use super::words::text;
 use super::{Level, Machine, StatusInputs, Trouble, TroubleKind};
 
 const FOLDERS: [&str; 3] = ["/var/log", "/var/log/containers", "/var/log/pods"];

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use skein_values::json::text;
 use skein_values::time::{age, human_duration};
 
-use super::words::{condition, list, sentence, text};
+use super::words::{condition, list, sentence};
 use super::{Level, Machine, ObjectRef, Remedy, SecondFolder, StatusInputs, Trouble, TroubleKind};
 
 /// What a machine has found not to work.

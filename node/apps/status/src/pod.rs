@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use skein_values::compose::PROJECT_LABEL;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::parse_rfc3339;
 use skein_values::wording;
 
 use super::health::{Exit, PodHealth, containers, is_overdue};
-use super::words::{condition, list, sentence, text};
+use super::words::{condition, list, sentence};
 use super::{ObjectRef, Remedy, State, StatusInputs};
 
 /// How long a pod that names no obstacle may take to start, in milliseconds.

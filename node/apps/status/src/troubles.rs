@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::parse_rfc3339;
 use skein_values::volume_replicas::{HEALTHY_CONDITION, Remedy as VolumeRemedy};
 use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
 
-use super::words::{condition, list, sentence, text, volumes_called};
+use super::words::{condition, list, sentence, volumes_called};
 use super::{Conflict, Fill, Level, ObjectRef, Remedy, StatusInputs, Trouble, TroubleKind, Volume};
 
 /// For how long a refused write is a trouble, in milliseconds. A controller that still wants it tries again sooner.

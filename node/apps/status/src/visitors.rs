@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 use skein_values::RESERVED_PORTS;
 use skein_values::compose::PROJECT_LABEL;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::parse_rfc3339;
 
-use super::words::{condition, list, sentence, text};
+use super::words::{condition, list, sentence};
 use super::{AddressState, DeadEnd, Level, ObjectRef, Remedy, StatusInputs, Trouble, TroubleKind};
 
 /// For how long a new Service may select nothing, in milliseconds: its pods may be further down in the same file.

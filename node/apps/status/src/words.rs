@@ -40,10 +40,6 @@ pub(super) fn sentence(text: &str) -> String {
     if text.is_empty() { text } else { text + "." }
 }
 
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 /// An object's condition of this type, or `Null`.
 pub(super) fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
     elements(&object["status"]["conditions"]).find(|condition| condition["type"] == kind).unwrap_or(&Value::Null)

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skein_values::compose::{PROJECT_LABEL, TASK_ANNOTATION};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::kind::RUNS_AT_ANNOTATION;
 
 use super::health::containers;
 use super::pod::{self, Diagnosis, NextStep};
-use super::words::{condition, text};
+use super::words::condition;
 use super::{Level, ObjectRef, Pod, State, StatusInputs, Trouble, TroubleKind, Workload};
 
 const KINDS: [&str; 8] =

@@ -14,6 +14,7 @@ import { link } from './routes.js';
 import { session } from './session.js';
 import { cluster } from './status.js';
 import { describePlan } from './summaries.js';
+import { readText } from './text-file.js';
 import { count } from './words.js';
 
 /** The largest file, which leaves room in a request for its quoting. */
@@ -76,7 +77,7 @@ function textStep(state) {
   const onfile = file =>
     working(state, async () => {
       if (file.size > FILE_BYTES_LIMIT) throw new Error(`${file.name} has more than 2 MiB. Apply it with kubectl.`);
-      Object.assign(state, { text: await file.text(), version: state.version + 1 });
+      Object.assign(state, { text: await readText(file), version: state.version + 1 });
     })();
   const oninput = ({ target }) => target.files[0] && onfile(target.files[0]);
   const onpreview = working(state, async () => {

@@ -175,11 +175,6 @@ pub fn preview(cluster: &Cluster, up: Up, warnings: Vec<String>) -> Value {
     })
 }
 
-/// Empty for what is no text.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("")
-}
-
 pub(crate) fn shown(step: Step, cluster: &Cluster) -> Value {
     // An item of a list has no `apiVersion`, so the dashboard is told the path.
     match step {

@@ -9,8 +9,9 @@ use skein_compose::progress::{self, Stage};
 use skein_compose::verdict::{self, Verdict, WorkloadVerdict};
 use skein_compose::{Cluster, Problem, Record, address, kept, survival};
 use skein_status::State;
+use skein_values::json::text;
 
-use crate::compose::{PLACE, text};
+use crate::compose::PLACE;
 
 /// What is read beside the project's namespace.
 const AROUND: [&str; 2] = ["Node", "StorageClass"];

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::rfc3339;
 
 use crate::ADMIN;
@@ -168,10 +168,6 @@ fn add_roles(users: &mut BTreeMap<String, User>, binding: &Value, members: &BTre
             _ => {}
         }
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("")
 }
 
 #[cfg(test)]

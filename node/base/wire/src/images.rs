@@ -99,13 +99,3 @@ pub struct Comparison {
     /// Why the state is unknown.
     pub reason: Option<String>,
 }
-
-/// Bytes in the decimal units that engines use.
-#[must_use]
-pub fn size(bytes: u64) -> String {
-    match bytes {
-        0..1_000_000 => format!("{} kB", bytes.div_ceil(1000)),
-        1_000_000..1_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
-        _ => format!("{:.2} GB", bytes as f64 / 1e9),
-    }
-}

@@ -5,8 +5,8 @@ use std::fmt;
 use std::time::Duration;
 
 use skein_model::runtime::garbage::Disk;
+use skein_values::decimal_size;
 
-use crate::progress::size;
 use crate::service::Images;
 use crate::{Engine, Error, Result};
 
@@ -27,14 +27,14 @@ pub struct Shortage {
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.needed > 0 {
-            write!(f, ", which needs at least {} more", size(self.needed))?;
+            write!(f, ", which needs at least {} more", decimal_size(self.needed))?;
         }
         if self.reserve > 0 {
             write!(
                 f,
                 ": {} are free, and the last {} are kept for the cluster's state",
-                size(self.free),
-                size(self.reserve)
+                decimal_size(self.free),
+                decimal_size(self.reserve)
             )?;
         }
         Ok(())

@@ -54,7 +54,6 @@ pub use self::endpoint::verbs::{Permissions, Row, VERBS_PATH};
 pub use self::endpoint::{Author, CHALLENGE, PORT, password_of};
 pub use self::ensure::{Ensured, ImageRequest};
 pub use self::oci::Digest;
-pub use self::progress::size;
 pub use self::report::{Peer, Report, Tag, View, tag_key};
 pub use self::requested::ASKED_PREFIX;
 pub use self::rights::{Right, Rights};

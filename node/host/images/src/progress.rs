@@ -1,6 +1,6 @@
 //! How far a pull is, in words.
 
-pub use skein_wire::images::size;
+use skein_values::decimal_size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -46,14 +46,20 @@ impl Progress {
             return "waiting for its manifest".to_owned();
         }
         if have >= all {
-            return format!("all {} have come, and are being unpacked", size(all));
+            return format!("all {} have come, and are being unpacked", decimal_size(all));
         }
         if self.sources.is_empty() {
-            return format!("{} of {}", size(have), size(all));
+            return format!("{} of {}", decimal_size(have), decimal_size(all));
         }
         let rate = (self.moved as f64 / elapsed.as_secs_f64().max(1.0)) as u64;
         let sources: Vec<&str> = self.sources.iter().map(String::as_str).collect();
-        format!("{} of {}, from {} at {}/s", size(have), size(all), sources.join(" and "), size(rate))
+        format!(
+            "{} of {}, from {} at {}/s",
+            decimal_size(have),
+            decimal_size(all),
+            sources.join(" and "),
+            decimal_size(rate)
+        )
     }
 }
 
@@ -67,6 +73,6 @@ mod tests {
         progress.expect(&old, 5_000_000, 5_000_000);
         progress.expect(&new, 0, 15_000_000);
         progress.arrived(&new, 4_000_000, "h1");
-        assert_eq!(progress.describe(Duration::from_secs(2)), "9.0 MB of 20.0 MB, from h1 at 2.0 MB/s");
+        assert_eq!(progress.describe(Duration::from_secs(2)), "9 MB of 20 MB, from h1 at 2 MB/s");
     }
 }

@@ -22,6 +22,7 @@ use crate::prompt;
 use crate::report::note;
 use crate::screen::{Screen, print, print_items};
 use crate::table::Table;
+use crate::text_file;
 
 const ADMIN_ROLE: &str = "cluster-admin";
 
@@ -70,10 +71,9 @@ async fn report_roles(client: &Client, request: &SetPassword) -> Result<(), Fail
 
 fn read_password(name: &str, file: Option<&Path>) -> Result<Zeroizing<String>, Failure> {
     let Some(file) = file else { return ask_twice(name) };
-    let text = if file == Path::new("-") { io::read_to_string(io::stdin()) } else { std::fs::read_to_string(file) };
+    let text = if file == Path::new("-") { text_file::read_from(io::stdin()) } else { text_file::read(file) };
     let text = Zeroizing::new(text.map_err(|error| Failure::new(format!("cannot read {}: {error}", file.display())))?);
-    // Editors on Windows add a byte order mark.
-    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()))
+    Ok(Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
 fn ask_twice(name: &str) -> Result<Zeroizing<String>, Failure> {

@@ -2,6 +2,7 @@
 //! user who may not read the machines gets no check.
 
 use serde_json::Value;
+use skein_values::quantity::Quantity;
 
 use super::claims_of;
 use crate::cluster::{Cluster, is, name_of};
@@ -99,10 +100,9 @@ fn refusal(node: &Value, spec: &Value) -> Option<String> {
     None
 }
 
-/// A quantity in the forms that nodes and `up` write. Another is not compared.
+/// A quantity's value. An invalid quantity is not compared.
 fn amount(quantity: &Value) -> Option<f64> {
-    let units = [("m", 0.001), ("Ki", 1024.0), ("Mi", 1024.0 * 1024.0), ("Gi", 1024.0 * 1024.0 * 1024.0), ("", 1.0)];
-    units.iter().find_map(|(unit, factor)| Some(quantity.text().strip_suffix(unit)?.parse::<f64>().ok()? * factor))
+    Some(quantity.text().parse::<Quantity>().ok()?.nanos() as f64 / 1e9)
 }
 
 #[cfg(test)]
@@ -125,5 +125,16 @@ mod tests {
         };
         assert_eq!([with("1Gi"), with("2Gi")], [None, None]);
         assert!(with("2049Mi").is_some_and(|why| why.starts_with("the quota room allows limits.memory=4Gi")));
+    }
+
+    #[test]
+    fn quantities_are_compared_in_every_unit() {
+        let spec = |memory: &str| json!({"containers": [{"resources": {"requests": {"memory": memory}}}]});
+        for (allocatable, fits, too_much) in [("8G", "7Gi", "8Gi"), ("1Ti", "1T", "1025Gi"), ("4Gi", "4G", "5e9")] {
+            let conditions = json!([{"type": "Ready", "status": "True"}]);
+            let node = json!({"status": {"conditions": conditions, "allocatable": {"memory": allocatable}}});
+            assert_eq!(refusal(&node, &spec(fits)), None, "{fits} of {allocatable}");
+            assert_eq!(refusal(&node, &spec(too_much)).as_deref(), Some("has too little memory"), "{too_much}");
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use skein_values::encoding::decode_text;
 
 use super::{Layout, PRIVATE_MODE, Source, StoredFile};
 use crate::cluster::{is_workload, summary_of};
@@ -46,15 +47,16 @@ impl Source {
         };
         let mut source = Source { layout, ..Source::default() };
         let mut contents = recorder.into_contents();
+        // Loading has decoded these files. Otherwise `reproduces` fails below, and the source is marked as partial.
         let mut take = |path: Option<&PathBuf>| {
             let content = path.and_then(|path| contents.remove(path));
-            content.map_or_else(String::new, |bytes| String::from_utf8_lossy(&bytes).into_owned())
+            content.and_then(|bytes| decode_text(&bytes).ok()).unwrap_or_default()
         };
         source.text = take(project.files.first());
         source.variables = take(Some(&source.variables_path()));
         let mut all_texts = format!("{}\n{}", source.text, source.variables);
         for (path, bytes) in contents {
-            all_texts.push_str(&String::from_utf8_lossy(&bytes));
+            all_texts.push_str(&decode_text(&bytes).unwrap_or_default());
             source.layout.files.insert(path, StoredFile { mode: PRIVATE_MODE, content: STANDARD.encode(bytes) });
         }
         source.capture_shell(&reference, &options, &all_texts);

@@ -71,6 +71,22 @@ fn windows_line_ends_a_byte_order_mark_tabs_and_export_change_nothing() {
 }
 
 #[test]
+fn utf16_is_decoded_and_invalid_bytes_are_reported() {
+    let folder = Folder::with(&[("compose.yaml", "")]);
+    let write_utf16 = |name: &str, text: &str| {
+        let bytes = Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes));
+        std::fs::write(folder.options.current.join(name), bytes).unwrap();
+    };
+    write_utf16("compose.yaml", "services:\r\n  web: {image: web, environment: [WORD=$WORD]}\r\n");
+    write_utf16(".env", "WORD=café\r\n");
+    assert_eq!(folder.load().unwrap().config(&[])["services"]["web"]["environment"], json!({"WORD": "café"}));
+
+    std::fs::write(folder.options.current.join(".env"), b"A=1\nWORD=caf\xE9\n").unwrap();
+    let problems = folder.load().unwrap_err();
+    assert!(problems[0].ends_with(".env: line 2 is not valid UTF-8; save the file as UTF-8"), "{problems:?}");
+}
+
+#[test]
 fn files_are_found_from_a_folder_below_and_by_compose_file() {
     let one = |image: &str| format!("services: {{web: {{image: {image}}}}}");
     let mut folder = Folder::with(&[
