@@ -40,6 +40,7 @@ const LINE_BYTES: usize = 4 << 20;
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const JSON: &str = "application/json";
 const NEW_KUBECONFIG: &str = "the kubeconfig may be out of date; make a new one on a node: sudo skein kubeconfig";
+const COMPARE_VERSIONS: &str = "compare the versions with: skein version; then upgrade that node and restart its daemon, or choose another with --kubeconfig";
 
 /// Why a request to the daemon failed.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +76,7 @@ pub enum ClientError {
         message: String,
         /// The retry delay in seconds; 0 if none was given.
         retry_after_s: u64,
-        /// Whether the daemon lacks the route, as an older one may, rather than an object.
+        /// Whether the server lacks the route, rather than an object.
         is_unknown_path: bool,
     },
     /// The connection broke, or the response is invalid.
@@ -112,6 +113,7 @@ impl From<ClientError> for Failure {
             ClientError::Unreachable { .. } => {
                 failure.next("any machine of the cluster will do: change `server` in the kubeconfig")
             }
+            ClientError::Refused { is_unknown_path: true, .. } => failure.next(COMPARE_VERSIONS),
             ClientError::Refused { code: 401, .. } => failure.next(NEW_KUBECONFIG),
             ClientError::Refused { retry_after_s: 1, .. } => failure.next("try again in a second"),
             ClientError::Refused { retry_after_s: seconds @ 2.., .. } => {
@@ -439,14 +441,18 @@ fn parse(bytes: &[u8]) -> Result<Value, ClientError> {
 pub fn refused(code: u16, body: &[u8]) -> ClientError {
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
     let text = String::from_utf8_lossy(body);
+    // As in Kubernetes, the Status for an unknown route has details that name nothing. Other servers send no Status.
+    let names_nothing = status["details"].as_object().is_some_and(serde_json::Map::is_empty);
+    let is_unknown_path = code == 404 && (names_nothing || status["message"].is_null());
     let message = match status["message"].as_str() {
+        _ if is_unknown_path => {
+            "the server does not support this request: it runs another version of skein, or is not skein".to_owned()
+        }
         Some(message) => message.to_owned(),
         None if text.trim().is_empty() => format!("the daemon answered with status {code}"),
         None => format!("the daemon answered with status {code}: {}", text.trim()),
     };
     let retry_after_s = status["details"]["retryAfterSeconds"].as_u64().unwrap_or(0);
-    // As in Kubernetes, that Status has details, and they name nothing.
-    let is_unknown_path = code == 404 && status["details"].as_object().is_some_and(serde_json::Map::is_empty);
     ClientError::Refused { code, message, retry_after_s, is_unknown_path }
 }
 
@@ -515,5 +521,15 @@ mod tests {
         assert!(is_unknown(r#"{"message": "reworded", "details": {}}"#));
         assert!(!is_unknown(r#"{"message": "reworded", "details": {"name": "data"}}"#));
         assert!(!is_unknown(r#"{"message": "could not find the requested claim"}"#));
+    }
+
+    #[test]
+    fn an_unknown_route_is_explained() {
+        for body in [r#"{"message": "not found", "details": {}}"#, "404 page not found"] {
+            let expected = Failure::new(
+                "the server does not support this request: it runs another version of skein, or is not skein",
+            );
+            assert_eq!(Failure::from(refused(404, body.as_bytes())), expected.next(COMPARE_VERSIONS));
+        }
     }
 }

@@ -26,11 +26,7 @@ const END_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure> {
     match verb {
         TokenVerb::Create { uses, ttl, role, grant, call } => {
-            let mut asked = json!({"uses": uses, "ttl_seconds": ttl.as_secs(), "role": role.as_str(), "grant": grant});
-            // A daemon of an earlier release refuses a field that it does not know.
-            if let Some(address) = call {
-                asked["call"] = json!(address);
-            }
+            let asked = json!({"uses": uses, "ttl_seconds": ttl.as_secs(), "role": role.as_str(), "grant": grant, "call": call});
             let answer = client.post("/skein/v1/tokens", &asked).await?;
             let token: String = read(answer["token"].clone())?;
             print(&format!("{token}\n"))
@@ -138,10 +134,7 @@ pub(crate) async fn connect(client: Client, address: String) -> Result<(), Failu
             let name: String = read(response["name"].take())?;
             print(&format!("Connected to {} at {address}.\n", printable(&name)))
         }
-        Err(ClientError::Refused { is_unknown_path: true, .. }) => {
-            Err(Failure::new("this daemon is too old for that command").next("restart it with this program"))
-        }
-        Err(error @ ClientError::Refused { .. }) => Err(failure(&error)),
+        Err(error @ ClientError::Refused { is_unknown_path: false, .. }) => Err(failure(&error)),
         Err(error) => Err(error.into()),
     }
 }

@@ -85,7 +85,7 @@ pub(super) async fn until_ready_or_refused(data_dir: &Path) -> Result<(), Failur
     Ok(())
 }
 
-/// Covers services that an earlier release installed, and units that users wrote.
+/// Covers units that have no record yet, such as those that users wrote.
 async fn note_when_ready(record: Record, data_dir: PathBuf) {
     until_ready(&Client::of(&data_dir)).await;
     if let Err(error) = record.write(&data_dir) {

@@ -74,12 +74,7 @@ async fn test(client: &Client, id: Option<String>) -> Result<(), Failure> {
 
 async fn ask(client: &Client, request: Request) -> Result<Vec<Listed>, Failure> {
     let body = json!(request);
-    match client.post("/skein/v1/notify", &body).await {
-        Err(ClientError::Refused { code: 404, .. }) => {
-            Err(Failure::new("this daemon is too old to send notifications").next("restart it with this program"))
-        }
-        answer => Ok(serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?),
-    }
+    Ok(serde_json::from_value(client.post("/skein/v1/notify", &body).await?).map_err(ClientError::OtherVersion)?)
 }
 
 fn table(targets: Vec<Listed>, well: &str) -> Vec<String> {

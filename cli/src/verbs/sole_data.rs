@@ -19,10 +19,8 @@ struct SoleClaims {
 pub(super) async fn name_on_member(client: &Client, peer: Option<&str>, fate: &str) -> Result<bool, Failure> {
     let query = peer.map_or_else(String::new, |peer| format!("?peer={}", encode(peer)));
     let SoleClaims { claims } = match client.get(&format!("/skein/v1/sole-claims{query}")).await {
-        // An earlier release names them afterwards. A node without its state refuses the command itself, and says why.
-        Err(ClientError::Refused { is_unknown_path: true, .. } | ClientError::Refused { code: 503, .. }) => {
-            return Ok(false);
-        }
+        // A node without its state refuses the command itself, and says why.
+        Err(ClientError::Refused { code: 503, .. }) => return Ok(false),
         answer => read(answer?)?,
     };
     name(&format!("Only {} has the data of these claims, {fate}:", peer.unwrap_or("this machine")), &claims)

@@ -70,9 +70,6 @@ pub(crate) async fn offline(client: Client, flags: OfflineFlags) -> Result<(), F
 
 async fn send(client: &Client, request: Request) -> Result<Outcome, Failure> {
     match client.within(TIMEOUT).post(ROUTE, &json!(request)).await {
-        Err(ClientError::Refused { is_unknown_path: true, .. }) => {
-            Err(Failure::new("this daemon is too old for that command").next("restart it with this program"))
-        }
         Err(error @ ClientError::Refused { code: 422, .. }) => Err(failure(&error)),
         answer => read(answer?),
     }
@@ -222,10 +219,10 @@ fn maybe_newer_lines(name: &str, claims: &[String]) -> Vec<String> {
     [heading].into_iter().chain(claims.iter().map(|claim| format!("  {claim}"))).chain([advice]).collect()
 }
 
-/// The voters. `None`: the daemon is of an earlier release, or has no state.
+/// The voters. `None`: the daemon has no state.
 pub(super) async fn current(client: &Client) -> Result<Option<Votes>, Failure> {
     match client.post(ROUTE, &json!(Request::Show)).await {
-        Err(ClientError::Refused { is_unknown_path: true, .. } | ClientError::Refused { code: 503, .. }) => Ok(None),
+        Err(ClientError::Refused { code: 503, .. }) => Ok(None),
         response => Ok(Some(read::<Outcome>(response?)?.votes)),
     }
 }
@@ -233,7 +230,7 @@ pub(super) async fn current(client: &Client) -> Result<Option<Votes>, Failure> {
 /// Prints the volumes that a machine which is about to be removed may have written alone. Returns whether there are any.
 pub(super) async fn name_maybe_newer(client: &Client, peer: &str) -> Result<bool, Failure> {
     let plan: Outcome = match client.post(ROUTE, &json!(Request::PlanOffline(peer.to_owned()))).await {
-        // It is not the missing one of two, or the daemon is of an earlier release.
+        // It is not the missing one of two.
         Err(ClientError::Refused { .. }) => return Ok(false),
         answer => read(answer?)?,
     };

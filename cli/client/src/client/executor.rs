@@ -48,7 +48,6 @@ impl Api for Client {
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
         let kind = match error {
-            ClientError::Refused { is_unknown_path: true, .. } => ErrorKind::UnknownRoute,
             ClientError::Refused { code, .. } => ErrorKind::Status(code),
             ClientError::OtherVersion(_) => ErrorKind::Failed,
             _ => ErrorKind::Transport,

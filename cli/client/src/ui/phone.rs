@@ -31,8 +31,8 @@ const PLAIN: &str = "\x1b[0m";
 struct Offer {
     code: String,
     ttl_seconds: u64,
-    /// Its name for `skein revoke`. `None`: a machine of an earlier release revokes only whole users.
-    phone: Option<String>,
+    /// Its name for `skein revoke`.
+    phone: String,
 }
 
 /// What to print for a phone: how it signs in, or why it cannot. `user` is that of `remote`, which `source` has named.
@@ -53,7 +53,7 @@ pub(super) async fn invitation(remote: &Remote, user: &str, source: &Source, sta
     let link = format!("https://{LAN_NAME}.local:{}{rest}", address.port());
     let picture = if io::stdout().is_terminal() { picture(&link) } else { String::new() };
     let [within, life] = [CODE_TTL_S.min(ttl_seconds), ttl_seconds].map(|s| units::short(Duration::from_secs(s)));
-    let (user, revoke) = (printable(user), printable(&revocation(phone, user, source)));
+    let (user, revoke) = (printable(user), printable(&revocation(&phone, source)));
     format!(
         "\n{picture}{link}\nThis signs one phone in, within {within}. It acts as {user} for {life}, or until: {revoke}\n\
          If it does not find that name: https://{address}{rest}\n"
@@ -61,8 +61,7 @@ pub(super) async fn invitation(remote: &Remote, user: &str, source: &Source, sta
 }
 
 /// The command that locks the phone out.
-fn revocation(phone: Option<String>, user: &str, source: &Source) -> String {
-    let Some(phone) = phone else { return format!("skein revoke {}", shell_word(user)) };
+fn revocation(phone: &str, source: &Source) -> String {
     // It is typed later, and perhaps in another folder.
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string();
     let flags = [("kubeconfig", source.kubeconfig.as_ref().map(absolute)), ("context", source.context.clone())];
@@ -88,13 +87,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_for_a_lost_phone_names_its_cluster_and_else_its_user() {
+    fn the_command_for_a_lost_phone_names_its_cluster() {
         let source = Source { kubeconfig: Some("/my files/a".into()), context: None };
-        assert_eq!(
-            revocation(Some("phone:1a".into()), "ann", &source),
-            "skein revoke phone:1a --kubeconfig '/my files/a'"
-        );
-        assert_eq!(revocation(None, "ann", &source), "skein revoke ann");
+        assert_eq!(revocation("phone:1a", &source), "skein revoke phone:1a --kubeconfig '/my files/a'");
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(crate) async fn run(client: Client, replace: bool) -> Result<(), Failure> {
             deleted => deleted.map(|()| true)?,
         };
     if certificate.is_none() && !was_claimed {
-        let next = "it is made within seconds once all nodes run 0.3 or later and an Ingress has tls for a host such as NAME.local; if one was lost, run: skein ca --replace";
+        let next = "it is made within seconds once an Ingress has tls for a host such as NAME.local; if one was lost, run: skein ca --replace";
         return Err(Failure::new("this cluster has no CA for private names yet").next(next));
     }
     if let Some(certificate) = certificate {

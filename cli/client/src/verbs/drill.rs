@@ -49,8 +49,7 @@ pub(crate) async fn run(client: Client, flags: DrillFlags) -> Result<(), Failure
             return Err(Failure::new(what).next("list them with: skein drill"));
         }
     }
-    // Earlier releases have none.
-    let strict = read::<Option<Vec<String>>>(Ok(answer["strictAccounts"].take()))?.unwrap_or_default();
+    let strict: Vec<String> = read(Ok(answer["strictAccounts"].take()))?;
     let two_machines: Option<String> = read(Ok(answer["twoMachines"].take()))?;
     let mut lines = forecast_lines(&forecasts);
     lines.extend(two_machines.into_iter().flat_map(|sentence| [String::new(), sentence]));
@@ -95,12 +94,7 @@ fn show(flags: &DrillFlags, value: &Value, lines: &[String]) -> Result<(), Failu
 }
 
 fn read<T: DeserializeOwned>(answer: Result<Value, ClientError>) -> Result<T, Failure> {
-    match answer {
-        Err(ClientError::Refused { code: 404, .. }) => {
-            Err(Failure::new("the server is an older skein, which has no drills").next("upgrade that node"))
-        }
-        answer => Ok(serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?),
-    }
+    crate::client::read(answer?)
 }
 
 /// A check that fails anyway would prove nothing.

@@ -11,7 +11,7 @@ use crate::screen::printable;
 const WHY_LINES: usize = 10;
 const WHY_WIDTH: usize = 300;
 
-/// Asks all machines. `options` continues the query. It finds nothing for a user who may not read logs, or at an earlier daemon.
+/// Asks all machines. `options` continues the query. It finds nothing for a user who may not read logs.
 pub(super) async fn find(client: &Client, target: &Target, which: Which, options: &str) -> Result<EndedLogs, Failure> {
     let object = target.object();
     let path = format!(
@@ -21,7 +21,7 @@ pub(super) async fn find(client: &Client, target: &Target, which: Which, options
         which.name()
     );
     match client.get(&path).await {
-        Err(ClientError::Refused { code: 403 | 404, .. }) => Ok(EndedLogs::default()),
+        Err(ClientError::Refused { code: 403, .. }) => Ok(EndedLogs::default()),
         answer => read(answer?),
     }
 }

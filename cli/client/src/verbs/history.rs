@@ -46,10 +46,9 @@ pub(super) fn read<T: DeserializeOwned>(answer: Value) -> Result<T, Failure> {
 
 pub(super) fn failure(error: ClientError) -> Failure {
     match error {
-        ClientError::Refused { is_unknown_path: true, .. } => {
-            Failure::new("this daemon is too old to keep a history").next("restart it with this program")
+        ClientError::Refused { retry_after_s: 0, code: 400 | 402.., is_unknown_path: false, .. } => {
+            crate::failure::failure(&error)
         }
-        ClientError::Refused { retry_after_s: 0, code: 400 | 402.., .. } => crate::failure::failure(&error),
         error => error.into(),
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use hyper::body::{Bytes, Frame};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use skein_executor::images::{self, Images, PullPolicy};
 use skein_values::decimal_size;
 use skein_values::image::short_name;
@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
 use crate::args::image::{ImageVerb, Whose};
-use crate::client::{Client, ClientError, Upload};
+use crate::client::{Client, ClientError, Upload, read};
 use crate::failure::Failure;
 use crate::progress;
 use crate::screen::{Screen, print_items, printable};
@@ -91,8 +91,9 @@ async fn namespace_to_write(client: &Client, whose: &Whose) -> Result<Option<Str
     let namespace = client.namespace(whose.namespace.as_deref());
     let Permissions { has_own_images, may_share, .. } = overview(client, &namespace).await?.permissions;
     if whose.namespace.is_some() && !has_own_images {
-        return Err(Failure::new("a namespace can have images once all nodes are upgraded")
-            .next("skein peers shows their versions"));
+        return Err(
+            Failure::new("that node does not have the cluster's state yet").next("see skein status, and try again")
+        );
     }
     Ok((whose.namespace.is_some() || (has_own_images && !may_share)).then_some(namespace))
 }
@@ -101,7 +102,7 @@ async fn list(client: &Client, whose: &Whose) -> Result<Vec<Row>, Failure> {
     if whose.namespace.is_none() {
         match client.get(VERBS_PATH).await {
             Err(ClientError::Refused { code: 403, .. }) => {}
-            answer => return Ok(read_overview(answer)?.images),
+            answer => return Ok(read::<Overview>(answer?)?.images),
         }
     }
     Ok(overview(client, &client.namespace(whose.namespace.as_deref())).await?.images)
@@ -115,15 +116,6 @@ pub(super) fn path_of(name: &str, namespace: Option<&str>) -> Result<String, Fai
 /// The images that the pods of a namespace may run.
 pub(crate) async fn overview(client: &Client, namespace: &str) -> Result<images::Overview, Failure> {
     Ok(Images { cx: client.context(), namespace, workstation: None }.overview(None).await?)
-}
-
-fn read_overview(answer: Result<Value, ClientError>) -> Result<Overview, Failure> {
-    match answer {
-        Err(ClientError::Refused { code: 404, .. }) => {
-            Err(Failure::new("that node's skein shares no images").next("upgrade it, and restart its daemon"))
-        }
-        answer => Ok(serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?),
-    }
 }
 
 pub(super) fn no_docker(error: &io::Error) -> Failure {
@@ -196,7 +188,7 @@ fn table(rows: &[Row]) -> Vec<String> {
             true => "-".to_owned(),
             false => all.iter().map(String::as_str).collect::<Vec<_>>().join(","),
         });
-        let (id, bytes) = (row.short_id().to_owned(), row.bytes.map_or_else(|| "-".to_owned(), size));
+        let (id, bytes) = (row.short_id().to_owned(), row.bytes.map_or_else(|| "-".to_owned(), decimal_size));
         let (namespace, name) = (row.namespace.as_deref().unwrap_or("-").to_owned(), short_name(&row.name).to_owned());
         table.rows.push([namespace, name, row.origin.clone(), id, architectures, bytes, machines][first..].to_vec());
     }
@@ -204,7 +196,7 @@ fn table(rows: &[Row]) -> Vec<String> {
 }
 
 async fn login(client: &Client) -> Result<String, Failure> {
-    let port = read_overview(client.get(VERBS_PATH).await)?.endpoint;
+    let port = read::<Overview>(client.get(VERBS_PATH).await?)?.endpoint;
     let port = port.ok_or_else(|| Failure::new("this node's registry has no port").next("its log says why"))?;
     let signed_in = client.post(LOGIN_PATH, &json!({})).await?;
     let token = signed_in["token"].as_str().ok_or_else(|| Failure::new("the daemon gives no token"))?;

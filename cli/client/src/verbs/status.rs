@@ -29,18 +29,12 @@ const MAX_MACHINES: usize = 5;
 /// # Errors
 /// When the daemon is unreachable, or the user may not list pods.
 pub async fn read(client: &Client) -> Result<Status, Failure> {
-    match client.get("/skein/v1/status").await {
-        Err(ClientError::Refused { code: 404, .. }) => Err(Failure::new("the server is an older skein, or none")
-            .next("upgrade that node, or name another cluster with --kubeconfig")),
-        answer => {
-            let status: Status = serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?;
-            let mut machines = Vec::from_iter(&status.machines);
-            machines.sort_by_key(|machine| !machine.reachable);
-            let addresses: Vec<SocketAddr> = machines.iter().filter_map(|machine| machine.api.parse().ok()).collect();
-            client.remember(&addresses);
-            Ok(status)
-        }
-    }
+    let status: Status = crate::client::read(client.get("/skein/v1/status").await?)?;
+    let mut machines = Vec::from_iter(&status.machines);
+    machines.sort_by_key(|machine| !machine.reachable);
+    let addresses: Vec<SocketAddr> = machines.iter().filter_map(|machine| machine.api.parse().ok()).collect();
+    client.remember(&addresses);
+    Ok(status)
 }
 
 /// Prints whether all is well.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use skein_wire::sync::{MAX_TIMEOUT_SECONDS, MemberSync, Synced};
 
 use crate::args::look::SyncFlags;
-use crate::client::{Client, ClientError};
+use crate::client::{Client, read};
 use crate::failure::{FAILED, Failure};
 use crate::progress;
 use crate::screen::{Screen, print, printable};
@@ -19,12 +19,7 @@ pub(crate) async fn sync(client: Client, flags: SyncFlags) -> Result<(), Failure
     let state = loop {
         let seconds = flags.timeout.saturating_sub(begun.elapsed()).as_secs().clamp(1, MAX_TIMEOUT_SECONDS);
         let path = format!("/skein/v1/sync?timeoutSeconds={seconds}");
-        let state: Synced = match progress::during("waiting for the other machines", client.get(&path)).await {
-            Err(ClientError::Refused { code: 404, .. }) => {
-                return Err(Failure::new("this node's skein is too old to sync").next("upgrade it, or ask another"));
-            }
-            answer => serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?,
-        };
+        let state: Synced = read(progress::during("waiting for the other machines", client.get(&path)).await?)?;
         if state.synced || begun.elapsed() >= flags.timeout {
             break state;
         }

@@ -20,8 +20,6 @@ const ROUTE: &str = "/skein/v1/undo";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The ends of the paths by which a Compose project knows what it has written. They would bury what the user changed.
 const BOOKKEEPING: [&str; 2] = ["\"compose.skein.dev/hash\"]", "\"compose.skein.dev/summary\"]"];
-/// What is known of the data if the daemon is too old to say more.
-const KEEPS_DATA: &str = "volumes and folders that are not named here stay as they are now";
 
 /// Undoes an operation.
 ///
@@ -121,10 +119,7 @@ fn plan_lines(undone: &Undone) -> Vec<String> {
     let mut lines = vec![format!("Undo of {}: {}", title(&undone.operation), undone.operation.summary)];
     lines.extend(undone.steps.iter().flat_map(step_lines));
     lines.extend(undone.restarts.iter().map(|pod| format!("  restart {pod}")));
-    match &undone.data_notes {
-        Some(notes) => lines.extend(notes.iter().map(|note| format!("  data: {note}"))),
-        None => lines.extend(undone.steps.iter().any(changes_image).then(|| format!("  data: {KEEPS_DATA}"))),
-    }
+    lines.extend(undone.data_notes.iter().flatten().map(|note| format!("  data: {note}")));
     lines.extend(undone.snapshots.iter().map(|snapshot| format!("  {}", snapshot_line(snapshot))));
     lines.extend(undone.volumes.iter().map(|volume| format!("  {}", volume_line(volume))));
     lines.extend(undone.left_alone.iter().map(|text| format!("  left alone: {text}")));
@@ -145,11 +140,6 @@ pub(super) fn step_lines(step: &Change) -> Vec<String> {
 /// The Compose service whose program a field notes.
 fn service_of(field: &Field) -> Option<&str> {
     field.path.split_once(PROGRAM_PREFIX)?.1.strip_suffix("\"]")
-}
-
-fn changes_image(step: &Change) -> bool {
-    step.action == "changed"
-        && step.fields.iter().any(|field| field.path.ends_with(".image") || service_of(field).is_some())
 }
 
 /// A step without a project's bookkeeping, and with plain names for its images.
@@ -232,14 +222,14 @@ mod tests {
             about: ObjectRef { kind: "Deployment".to_owned(), namespace: "blog".to_owned(), name: "db".to_owned() },
             fields: vec![annotation("compose.skein.dev/hash"), annotation("image.compose.skein.dev/db")],
         };
-        let mut undone = json!({
+        let undone = json!({
             "operation": Item::default(), "steps": [step], "leftAlone": [], "missing": [], "warnings": [], "done": false,
+            "dataNotes": ["volumes stay as they are"],
         });
-        let lines = plan_lines(&serde_json::from_value(undone.clone()).unwrap());
-        let of_older_daemon = format!("  data: {KEEPS_DATA}");
-        assert_eq!(lines[2..], ["    - the image of db: new", "    + the image of db: old", &of_older_daemon]);
-        undone["dataNotes"] = json!(["db returns as after a power failure"]);
         let lines = plan_lines(&serde_json::from_value(undone).unwrap());
-        assert_eq!(lines[4..], ["  data: db returns as after a power failure"]);
+        assert_eq!(
+            lines[2..],
+            ["    - the image of db: new", "    + the image of db: old", "  data: volumes stay as they are"]
+        );
     }
 }

@@ -19,7 +19,7 @@ use skein_wire::login::SESSION_PREFIX;
 
 use crate::args::look::{Output, Source};
 use crate::args::user::UserVerb;
-use crate::client::{self, Client, ClientError, encode};
+use crate::client::{self, Client, encode};
 use crate::failure::{FAILED, Failure};
 use crate::local_node;
 use crate::report::note;
@@ -71,12 +71,7 @@ pub(crate) async fn revoke(name: &str, source: &Source, data_dir: Option<PathBuf
 
 /// All users, or the caller alone if that may see no more.
 pub(super) async fn read(client: &Client) -> Result<List, Failure> {
-    match client.get(USERS).await {
-        Err(ClientError::Refused { code: 403 | 405, .. }) => {
-            Err(Failure::new("this node is of a version before 0.4, and keeps no list of users").next("upgrade it"))
-        }
-        answer => Ok(serde_json::from_value(answer?).map_err(ClientError::OtherVersion)?),
-    }
+    client::read(client.get(USERS).await?)
 }
 
 fn warn_of(list: &List) {

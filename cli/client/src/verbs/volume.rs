@@ -48,7 +48,7 @@ pub(crate) async fn abandon(client: Client, flags: ClaimFlags) -> Result<(), Fai
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(Failure::new("the request is stored, but the leader has not acted on it")
-        .next("if nodes run an earlier release, upgrade them; skein status shows when it is done"))
+        .next("skein status shows when it is done"))
 }
 
 /// A prefix is a namespace even if it is also a kind, except for `pvc/NAME` with `--namespace`.

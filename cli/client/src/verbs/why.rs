@@ -158,15 +158,17 @@ mod tests {
             json!({"about": about, "ready": 0, "wanted": 0, "state": "done", "word": "", "image": "", "pods": []});
         let machine = json!({
             "name": "h1", "role": "", "reachable": true, "ready": true, "cordoned": false, "api": "", "version": "", "pods": 0,
+            "architecture": "",
         });
         let volume = json!({"kind": "PersistentVolumeClaim", "namespace": "wiki", "name": "photos", "path": ""});
-        let trouble = json!({"id": "", "level": "error", "about": volume, "title": "", "detail": "", "advice": "", "command": ""});
-        // As a daemon of an earlier release answers.
+        let about = serde_json::from_value(volume).expect("it is a reference");
+        let trouble = skein_status::Trouble { about: Some(about), ..Default::default() };
         let status = json!({
             "machine": "h1", "user": "", "level": "ok", "headline": "", "summary": "",
             "machines": [machine], "workloads": [workload], "troubles": [trouble], "merges": [],
+            "links": [], "volumes": [], "backup": "",
         });
-        let status: Status = serde_json::from_value(status).expect("new fields have defaults");
+        let status: Status = serde_json::from_value(status).expect("it is a status");
         let shown = |all: Vec<Target>| Vec::from_iter(all.iter().map(|it| format!("{} {}", it.namespace, it.object())));
         let called = |namespace: &str, name: &str| shown(names::in_status(&status, namespace, name));
         assert_eq!([called("shop", "web"), called("shop", "h1")], [["shop deployment/web"], ["shop node/h1"]]);

@@ -44,7 +44,7 @@ pub(crate) async fn restart(asked_dir: Option<PathBuf>) -> Result<(), Failure> {
     print(&format!("The daemon is back after {:.1} s.\n", begun.elapsed().as_secs_f64()))
 }
 
-/// A daemon that hangs, or is of an earlier release, is restarted all the more.
+/// A daemon that hangs is restarted all the more.
 async fn announce(client: &Client) -> Announced {
     let answer = client.post("/skein/v1/announce-restart", &json!({})).await.map_err(|error| error.to_string());
     let read = answer.and_then(|answer| serde_json::from_value(answer).map_err(|error| error.to_string()));

@@ -4,7 +4,7 @@
 //! 2. A trouble is linked only through a machine that its object uses, and only if that machine's failure can explain it.
 //! 3. A trouble whose remedy changes something stays an entry of its own, so that its command is shown.
 //! 4. A cause is as severe as its worst effect.
-//! 5. Linked troubles stay in the list, for programs and for clients of earlier releases.
+//! 5. Linked troubles stay in the list, for programs.
 
 use std::collections::BTreeMap;
 

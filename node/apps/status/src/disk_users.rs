@@ -73,7 +73,7 @@ impl DiskUser {
 pub(super) fn full_disk(inputs: &StatusInputs, machine: &Machine) -> Option<Trouble> {
     let (name, disk) = (&machine.name, machine.disk?);
     let users = inputs.checkups.get(name).map_or(&[][..], |checkup| &checkup.disk_users);
-    // A machine of an earlier release measures nothing, and any other needs a moment.
+    // Measuring takes a moment.
     let detail = if users.is_empty() {
         "It has skein's state and that machine's volumes.".to_owned()
     } else {

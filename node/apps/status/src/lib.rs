@@ -141,7 +141,7 @@ pub struct StatusInputs {
     pub with_endpoints: BTreeSet<(String, String)>,
     /// Those that have ready ones.
     pub with_ready_endpoints: BTreeSet<(String, String)>,
-    /// The findings of the reachable machines, by name. One of an earlier release has none.
+    /// The findings of the reachable machines, by name.
     pub checkups: BTreeMap<String, Checkup>,
     /// The events that say that a controller's write was refused, each with the object concerned.
     pub refused_writes: Vec<(ObjectRef, Arc<Value>)>,
@@ -231,12 +231,10 @@ pub struct Machine {
     /// Its daemon's version.
     pub version: String,
     /// Its architecture, such as `arm64`; empty if unknown.
-    #[serde(default)]
     pub architecture: String,
     /// How many of the visible pods are on it and have not ended.
     pub pods: usize,
     /// The disk of its data directory, if it is reachable and has measured it.
-    #[serde(default)]
     pub disk: Option<Fill>,
     /// Where it is.
     #[serde(flatten)]
@@ -307,7 +305,6 @@ pub struct Status {
     /// The machines, by name.
     pub machines: Vec<Machine>,
     /// The links within a site that are not sound.
-    #[serde(default)]
     pub links: Vec<BadLink>,
     /// The workloads, by namespace and name.
     pub workloads: Vec<Workload>,
@@ -316,10 +313,8 @@ pub struct Status {
     /// The merges among the troubles.
     pub merges: Vec<Merge>,
     /// How full volumes are, by namespace and name.
-    #[serde(default)]
     pub volumes: Vec<Volume>,
     /// How old the last good backup is, and which volumes no backup covers; empty if there are no backups.
-    #[serde(default)]
     pub backup: String,
     /// The first thing that would stop if one machine or site were lost, in a sentence. It is no trouble.
     #[serde(default, skip_serializing_if = "Option::is_none")]

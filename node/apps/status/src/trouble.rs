@@ -14,7 +14,7 @@ macro_rules! kinds {
         #[serde(rename_all = "camelCase")]
         pub enum TroubleKind {
             $($kind,)*
-            /// The node is of an earlier release, which sends no kind, or of a later one.
+            /// A kind that only a later release knows.
             #[default]
             #[serde(other)]
             Unknown,
@@ -109,7 +109,6 @@ impl TroubleKind {
 pub struct Trouble {
     /// The same for as long as it lasts.
     pub id: String,
-    #[serde(default)]
     pub kind: TroubleKind,
     /// How bad it is.
     pub level: Level,
@@ -124,18 +123,15 @@ pub struct Trouble {
     /// What to do.
     pub advice: String,
     /// The next step.
-    #[serde(default)]
     pub remedy: Remedy,
     /// The remedy as a shell command. [`Status::of`](crate::Status::of) fills it in.
     pub command: String,
     /// Of a Service, the Ingresses that lead to it, by name.
-    #[serde(default)]
     pub ingresses: Vec<String>,
     /// The id of the trouble that causes this one, and below which it is shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// How many troubles it causes, including those beyond [`MAX_TROUBLES`](crate::MAX_TROUBLES).
-    #[serde(default)]
     pub effects: usize,
 }
 

@@ -34,7 +34,6 @@ const secondsFormat = new Intl.DateTimeFormat([], { timeStyle: 'medium', hourCyc
  */
 function exits(namespace, workload) {
   const path = encoded`/skein/v1/crashes?namespace=${namespace}` + (workload ? encoded`&workload=${workload}` : '');
-  // A daemon before 0.5 has no such route, and so no link.
   return (mayReadLogs(namespace) && polled(path, EXITS_LIFE_MS).value?.items) || [];
 }
 

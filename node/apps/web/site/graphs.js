@@ -6,7 +6,7 @@ import { h } from './dom.js';
 import { draw } from './drawing.js';
 import { allowed, polled } from './facts.js';
 import { isTrouble, logLink, sentence } from './marks.js';
-import { empty, rows, soft, whenAnswered } from './parts.js';
+import { rows, soft, whenAnswered } from './parts.js';
 import { CLAIMS, NODES, PODS, resourceOf } from './resources.js';
 import { findWorkload } from './status.js';
 import { bytes, clock, count, listed, moment } from './words.js';
@@ -16,7 +16,7 @@ import { bytes, clock, count, listed, moment } from './words.js';
  * @typedef {(number | null)[]} Values
  * @typedef {{ stepSeconds: number, endMs: number, cpuMillis?: Values, cpuCapacityMillis?: number, memoryBytes?: Values,
  *   memoryCapacityBytes?: number, diskBytes?: Values, diskCapacityBytes?: number, restarts?: Values, machines?: string[],
- *   marks?: Mark[], hasMoreMarks?: boolean }} Answer A daemon before 0.5 sends a day, without marks or restarts.
+ *   marks: Mark[], hasMoreMarks: boolean }} Answer
  * @typedef {{ title: string, values?: Values, capacity?: number, least: number, said: (value: number) => string }} Measure
  * @typedef {{ startMs: number, stepMs: number, lengthMs: number }} Span
  * @typedef {{ number: number, x: number, marks: Mark[] }} Group
@@ -36,7 +36,6 @@ const GROUP_WIDTH = 0.1;
 const MARKS_LIMIT = 8;
 /** Without a capacity, a graph is this much higher than its peak. */
 const HEADROOM = 1.15;
-const BAD_REQUEST = 400;
 
 /** @type {string | undefined} The range that the user chose. It holds for all pages. */
 let chosenRange;
@@ -75,14 +74,11 @@ function graphs(query) {
   const range = chosenRange ?? (isYoung(load('day').value) ? 'hours' : 'day');
   const { value, error } = load(range);
   const shown = value && range === 'hours' ? withoutEmptyStart(value) : value;
-  const isTooOld = !value && error?.status === BAD_REQUEST;
   return h(
     'section.night',
     { key: 'graphs' },
     h('div.heading', {}, h('h2', {}, 'Usage'), rangeChoice(range)),
-    isTooOld
-      ? empty('No graphs', 'They need skein 0.5 on the machine that you look from.')
-      : whenAnswered({ value: shown, error }, 'the graphs', show),
+    whenAnswered({ value: shown, error }, 'the graphs', show),
   );
 }
 
@@ -91,7 +87,7 @@ function graphs(query) {
  * @param {Answer} [day]
  */
 function isYoung(day) {
-  if (!day?.marks) return false;
+  if (!day) return false;
   const span = spanOf(day);
   const sinceMs = day.endMs - 2.5 * HOUR_MS;
   const older = (day.memoryBytes ?? day.diskBytes ?? []).slice(0, Math.floor((sinceMs - span.startMs) / span.stepMs));
@@ -107,7 +103,7 @@ function withoutEmptyStart(answer) {
   const { startMs, stepMs, lengthMs } = spanOf(answer);
   const series = /** @type {const} */ (['cpuMillis', 'memoryBytes', 'diskBytes', 'restarts']).filter(name => answer[name]);
   const firstValues = series.map(name => answer[name]?.findIndex(value => value !== null) ?? -1).filter(index => index >= 0);
-  const firstMarks = (answer.marks ?? []).map(({ atMs }) => (atMs - startMs) / stepMs);
+  const firstMarks = answer.marks.map(({ atMs }) => (atMs - startMs) / stepMs);
   const start = Math.max(0, Math.floor(Math.min(...firstValues, ...firstMarks, (lengthMs - MIN_SPAN_MS) / stepMs)));
   return { ...answer, ...Object.fromEntries(series.map(name => [name, answer[name]?.slice(start)])) };
 }
@@ -136,7 +132,7 @@ function spanOf({ stepSeconds, endMs, memoryBytes, diskBytes }) {
 
 /** @param {Answer} answer */
 function show(answer) {
-  const { marks = [], machines = [], restarts } = answer;
+  const { marks, machines = [], restarts } = answer;
   const span = spanOf(answer);
   const groups = grouped(marks, span);
   /** @param {number} millis */

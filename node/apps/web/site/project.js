@@ -45,8 +45,6 @@ const SURVIVAL_LIFE_MS = 15_000;
 /** How many of the project's operations are fetched, and how many of them are shown. */
 const OPERATIONS_LIMIT = 20;
 const SHOWN_OPERATIONS_LIMIT = 5;
-/** How the summary of an undo ends on a node of version 0.4, which sends no `undoes`. */
-const UNDO_OF = /\(undo of (\w+)\)$/;
 
 /**
  * `{ value, error }` of a project, as the current machine sees it.
@@ -106,7 +104,7 @@ export function projectPage(namespace) {
     project && mayAct(namespace) && projectButtons(namespace, project.services),
   ];
   const verdict = (/** @type {Service[]} */ services, /** @type {Remedy[]} */ remedies) =>
-    whenAnswered(polledSurvival(namespace, services), 'the drill', (/** @type {Project} */ judged) =>
+    whenAnswered(polledSurvival(namespace, services), 'the drill', (/** @type {Required<Project>} */ judged) =>
       survival(namespace, judged.survival, remedies, project?.origin));
   const show = (/** @type {Project} */ { services, claims, remedies, origin }) => [
     serviceSections(namespace, services),
@@ -166,10 +164,9 @@ function actionMenu(controls) {
 function lastUpdate(operations) {
   const undone = new Set();
   for (const item of operations) {
-    const { id, summary, changes } = item;
+    const { id, undoes, changes } = item;
     if (undone.has(id)) continue;
     if (changes.some(change => isRecord(change) && change.action === 'created')) return undefined;
-    const undoes = item.undoes ?? UNDO_OF.exec(summary)?.[1];
     if (undoes) undone.add(undoes);
     else if (!item.onlySwitches && changes.some(change => isRecord(change) || isWorkload(change.kind))) return item;
   }
@@ -178,7 +175,7 @@ function lastUpdate(operations) {
 
 /**
  * @param {string} namespace
- * @param {Survival | undefined} verdict A node of an earlier release sends none.
+ * @param {Survival} verdict
  * @param {Remedy[]} remedies
  * @param {Origin} [origin]
  */
@@ -197,8 +194,8 @@ function survival(namespace, verdict, remedies, origin) {
   return h(
     'div.lines.survival',
     {},
-    h('p', {}, verdict ? stateWord(verdict) : 'Upgrade this machine to see what would stop, or look from another.'),
-    verdict?.verdicts.map(({ reason }) => reason && h('p', {}, reason)),
+    h('p', {}, stateWord(verdict)),
+    verdict.verdicts.map(({ reason }) => reason && h('p', {}, reason)),
     replicate && row(`To replicate ${listed(claims)} to other machines:`, h('div.buttons', {}, replicate)),
     remedies.map(remedyRow),
     virtualIp && !remedies.some(isForAddress) && row('To serve its ports at an address that fails over:', h('div.buttons', {}, virtualIp)),

@@ -92,5 +92,5 @@ const CONTROLS = {
   testNotifications: forAdministrator('Notifications', 'notifications'),
 };
 
-/** @param {Trouble} trouble A node of an earlier release sends no remedy. */
-export const remedyOf = trouble => CONTROLS[trouble.remedy?.action ?? 'none']?.(trouble.remedy, trouble) ?? false;
+/** @param {Trouble} trouble */
+export const remedyOf = trouble => CONTROLS[trouble.remedy.action]?.(trouble.remedy, trouble) ?? false;

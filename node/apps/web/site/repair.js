@@ -34,7 +34,7 @@ async function repair(place, { verb, line, harmful }, { annotation, prefix, cond
     await annotate(place, { [annotation]: `${prefix}${Date.now()}` }, operation);
     const { status, reason, message = '' } = await until(async () => {
       const answer = conditionOf(await readClaim(place), condition);
-      if (!answer) throw new Error('The request was withdrawn, or this machine runs an earlier release.');
+      if (!answer) throw new Error('The request was withdrawn.');
       show(h('p', {}, answer.message));
       return (answer.status !== 'Unknown' || (answer.reason === 'Requested' && Date.now() > endMs)) && answer;
     });

@@ -42,7 +42,7 @@ pub struct Pasted {
     _images: IgnoredAny,
 }
 
-/// Of a service whose image was never inspected, as by an earlier release.
+/// Of a service whose image was never inspected.
 pub(crate) fn uninspected(service: &str) -> String {
     format!("if the image of {service} has a VOLUME that the file does not name, its files go whenever {service} stops")
 }

@@ -1,7 +1,6 @@
 //! A join code for one user of `skein user add`.
 //!
-//! It is stored where a client's token has the name of its role. No role has a `/` in its name, so a node of an earlier release finds
-//! no such role and gives nothing.
+//! It is stored where a client's token has the name of its role. No role has a `/` in its name, so the two cannot be confused.
 
 use std::fmt;
 

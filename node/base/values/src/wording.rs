@@ -1,10 +1,8 @@
 //! The words in skein's own messages that code reads. Everywhere else a reason is a type, and its message may be reworded freely.
 //!
-//! There are two excuses for being here, and a new reason has neither:
-//!
-//! 1. Nodes up to version 0.4 send only the sentence, where later ones add a field. See [`fallback`].
-//! 2. A released format has room only for the sentence: the reports of pods, nodes and the leader, which are positional, and the
-//!    conditions that the API shows. Whoever writes such a sentence takes the words from here.
+//! The only excuse for being here is a released format that has room only for the sentence: the reports of pods, nodes and the leader,
+//! which are positional, the conditions that the API shows, and the errors of a volume's worker. Whoever writes such a sentence takes the
+//! words from here.
 //!
 //! Other releases write and read these words too, so they never change. The tests have them as they were released.
 
@@ -26,6 +24,8 @@ pub const NO_KEY: &str = "couldn't find key";
 pub const LOGIN: &str = "login";
 /// In a claim's conditions, before each node that is getting a copy. The page's `volumes.js` reads it too.
 pub const COPYING: &str = "copying to";
+/// In the error of a read that no replica of a volume can serve.
+pub const SEE_CHECK: &str = "see `skein volume check`";
 /// Before a path of the host, among the ties that a Compose workload stores.
 pub const PATH_TIE: &str = "the path ";
 
@@ -90,36 +90,14 @@ pub fn find_blocked<'a>(message: &'a str, from: &str, to: &str) -> Option<&'a st
     message.split("; ").find(|sentence| sentence.contains(&fragment))
 }
 
-/// For what comes without its typed reason.
-pub mod fallback {
-    use crate::volume_replicas::Remedy;
-
-    /// In the error of a read that no copy can serve. A volume's worker passes its errors on as text.
-    pub const SEE_CHECK: &str = "see `skein volume check`";
-
-    /// What helps with a problem of a replicated volume.
-    #[must_use]
-    pub fn remedy(problem: &str) -> Remedy {
-        if problem.contains("skein volume salvage") {
-            Remedy::Salvage
-        } else if problem.contains("blocks") || problem.contains("skein volume") {
-            Remedy::Check
-        } else {
-            Remedy::Explain
-        }
-    }
-
-    /// Whether a pull has failed because the image is for other architectures.
-    #[must_use]
-    pub fn is_foreign_image(error: &str) -> bool {
-        error.contains("is not built for")
-    }
+/// Whether the error of a volume's worker says that `skein volume check` helps.
+pub fn needs_volume_check(error: &str) -> bool {
+    error.contains(SEE_CHECK)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::volume_replicas::Remedy;
 
     #[test]
     fn released_reports() {
@@ -132,19 +110,9 @@ mod tests {
         assert!(lacks_source("secret \"s\" not found") && lacks_source("couldn't find key Z in ConfigMap shop/c"));
         assert!(may_need_login("its registry has no such image, or asks for a login: denied"));
         assert!(is_copying("1 of 2 copies are whole: h1; copying to h2: 40 %"));
+        assert!(needs_volume_check("no reachable replica has it; see `skein volume check`"));
         assert_eq!(path_of_tie("the path /srv/data"), Some("/srv/data"));
         let both = "UDP 7311 from a to bb seems blocked; UDP 7311 from a to b seems blocked";
         assert_eq!(find_blocked(both, "a", "b"), Some("UDP 7311 from a to b seems blocked"));
-    }
-
-    #[test]
-    fn released_fallbacks() {
-        let damaged = "its file system is damaged, and repairing it may lose files; see `skein volume salvage`";
-        assert_eq!(fallback::remedy(damaged), Remedy::Salvage);
-        assert_eq!(fallback::remedy("reading some of its blocks fails, since no copy"), Remedy::Check);
-        assert_eq!(fallback::remedy("no copy that can be reached has it; see `skein volume check`"), Remedy::Check);
-        assert_eq!(fallback::remedy(fallback::SEE_CHECK), Remedy::Check);
-        assert_eq!(fallback::remedy("the disk is full, so writes wait; make room on it"), Remedy::Explain);
-        assert!(fallback::is_foreign_image("it is not built for amd64 but for [arm64]; delete the pod"));
     }
 }

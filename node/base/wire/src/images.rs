@@ -38,7 +38,7 @@ impl Row {
     }
 }
 
-/// What a command needs to know to choose between a namespace's images and the shared ones. An earlier release says none of it.
+/// What a command needs to know to choose between a namespace's images and the shared ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Permissions {

@@ -37,7 +37,6 @@ pub struct PeerInfo {
     /// The address that it is reached at; empty when none is known.
     pub address: String,
     /// All its addresses, of which this node may reach only some.
-    #[serde(default)]
     pub addresses: Vec<String>,
     /// `alive`, `down`, `asleep`, `left`, `removed`, `unvouched`, or `refused`: temporarily ignored after repeated protocol
     /// violations.

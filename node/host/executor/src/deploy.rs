@@ -123,7 +123,7 @@ impl<'a> Deployment<'a> {
         check_import(project, request, is_new)?;
         let up = plan::up(project, files, cluster, request, &listens)?;
         if let Some((machine, reason)) = no_facts {
-            reason.judge(cx, machine, &up.steps, is_new)?;
+            reason.judge(machine, &up.steps, is_new)?;
         }
         Ok(up)
     }

@@ -10,8 +10,6 @@ use skein_compose::Problem;
 pub enum ErrorKind {
     /// The API has responded with this HTTP status.
     Status(u16),
-    /// The node lacks the route, as one of an earlier release may.
-    UnknownRoute,
     /// The request got no complete response.
     Transport,
     /// The project cannot be deployed as it is. The message has a line for each problem.
@@ -64,7 +62,6 @@ impl Error {
     pub fn code(&self) -> Option<u16> {
         match self.kind {
             ErrorKind::Status(code) => Some(code),
-            ErrorKind::UnknownRoute => Some(404),
             _ => None,
         }
     }

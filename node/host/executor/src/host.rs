@@ -3,7 +3,6 @@
 //! 1. If the machine does not respond, a plan that depends on it is an error. Any other plan goes ahead: a project must stay
 //!    manageable while its home is down.
 //! 2. A user who may not mount paths of the host gets no facts, and needs none.
-//! 3. A machine of an earlier release cannot respond, which is a warning.
 
 use std::io;
 use std::net::{TcpListener, UdpSocket};
@@ -25,33 +24,17 @@ pub(crate) enum NoFacts {
     Unavailable(Error),
     /// Rule 2.
     Forbidden,
-    /// Rule 3.
-    Unsupported,
 }
 
 impl NoFacts {
     /// Decides whether these steps may run without facts about the machine.
-    pub(crate) fn judge(
-        self,
-        cx: Context<'_>,
-        machine: &str,
-        steps: &[Step],
-        is_new_project: bool,
-    ) -> Result<(), Error> {
-        match self {
-            _ if !depends_on_host(steps, machine, is_new_project) => {}
-            NoFacts::Unavailable(error) => {
-                return Err(Error::failed(format!("the paths and the Docker of {machine} cannot be checked: {error}"))
-                    .advise("no service was changed; see skein status, and try again when that machine responds"));
-            }
-            NoFacts::Forbidden => {}
-            NoFacts::Unsupported => {
-                cx.warn(format!(
-                    "the paths and the Docker of {machine} are not checked, because a node runs an earlier release"
-                ));
-            }
+    pub(crate) fn judge(self, machine: &str, steps: &[Step], is_new_project: bool) -> Result<(), Error> {
+        let NoFacts::Unavailable(error) = self else { return Ok(()) };
+        if !depends_on_host(steps, machine, is_new_project) {
+            return Ok(());
         }
-        Ok(())
+        Err(Error::failed(format!("the paths and the Docker of {machine} cannot be checked: {error}"))
+            .advise("no service was changed; see skein status, and try again when that machine responds"))
     }
 }
 
@@ -79,10 +62,9 @@ async fn fetch(cx: Context<'_>, machine: &str, query: &HostQuery) -> Result<Host
     let response = async { Ok::<FactsResponse, Error>(serde_json::from_value(cx.post(FACTS_PATH, &request?).await?)?) };
     match response.await {
         Ok(FactsResponse::Facts(facts)) => Ok(facts),
-        Ok(FactsResponse::Unsupported) => Err(NoFacts::Unsupported),
+        Ok(FactsResponse::Unsupported) => Err(NoFacts::Unavailable(Error::failed("it does not support the request"))),
         Err(error) => Err(match error.kind {
             ErrorKind::Status(403) => NoFacts::Forbidden,
-            ErrorKind::UnknownRoute | ErrorKind::Status(404) => NoFacts::Unsupported,
             _ => NoFacts::Unavailable(error),
         }),
     }
@@ -98,7 +80,7 @@ pub async fn check_start(cx: Context<'_>, record: &Record, steps: &[Step], files
     match with_facts(cx, (home, query), files, |host| host.conflicts(steps, record)).await {
         Ok(problems) if problems.is_empty() => Ok(()),
         Ok(problems) => Err(problems.into()),
-        Err(no_facts) => no_facts.judge(cx, home, steps, false),
+        Err(no_facts) => no_facts.judge(home, steps, false),
     }
 }
 

@@ -10,7 +10,6 @@ use skein_compose::plan::Request;
 use skein_compose::{Cluster, Declared, Image, Project, Pulled, Record, familiar, pulled};
 use skein_values::image::full_name;
 use skein_values::url::encode;
-use skein_values::wording::fallback;
 use skein_wire::images::{Permissions, Row, VERBS_PATH};
 
 use crate::api::{Context, Method};
@@ -61,7 +60,7 @@ pub struct Fetched {
     pub fetched: Option<String>,
     /// `None`: the node has no engine that could tell.
     pub volumes: Option<BTreeSet<String>>,
-    /// `None`: the node runs an earlier release.
+    /// `None`: as for `volumes`.
     pub ports: Option<BTreeSet<String>>,
 }
 
@@ -71,16 +70,10 @@ pub struct Fetched {
 struct PullLine {
     progress: Option<String>,
     error: Option<String>,
-    foreign: Option<bool>,
+    foreign: bool,
     done: bool,
     #[serde(flatten)]
     image: Fetched,
-}
-
-impl PullLine {
-    fn is_foreign(&self) -> bool {
-        self.foreign.unwrap_or_else(|| self.error.as_deref().is_some_and(fallback::is_foreign_image))
-    }
 }
 
 /// Why a node has not got an image.
@@ -158,11 +151,8 @@ impl Images<'_> {
     /// When the API fails.
     pub async fn overview(self, image: Option<&str>) -> Result<Overview, Error> {
         let image = image.map_or_else(String::new, |image| format!("&image={}", encode(image)));
-        let listed =
-            self.cx.get_unless(&format!("{VERBS_PATH}?namespace={}{image}", encode(self.namespace)), &[404]).await?;
-        let outdated =
-            || Error::failed("that node's skein shares no images").advise("upgrade it, and restart its daemon");
-        Ok(serde_json::from_value(listed.ok_or_else(outdated)?)?)
+        let path = format!("{VERBS_PATH}?namespace={}{image}", encode(self.namespace));
+        Ok(serde_json::from_value(self.cx.get(&path).await?)?)
     }
 
     /// The images of one name.
@@ -202,7 +192,7 @@ impl Images<'_> {
                 if let Some(reason) = &line.error {
                     let helper = helper_error.map_or_else(String::new, |error| format!("; {error}"));
                     let error = Error::failed(format!("{name} cannot be pulled: {reason}{helper}"));
-                    return Err(FetchError { error, is_foreign: line.is_foreign() });
+                    return Err(FetchError { error, is_foreign: line.foreign });
                 } else if line.done {
                     return Ok(line.image);
                 }
@@ -424,13 +414,5 @@ mod tests {
         for name in ["", "--output=x", "web?x=1", "a b", "../web"] {
             assert_eq!(path_of(name, None), None, "{name}");
         }
-    }
-
-    #[test]
-    fn foreign_image_in_any_words() {
-        let is_foreign = |line| serde_json::from_value::<PullLine>(line).unwrap().is_foreign();
-        assert!(is_foreign(json!({"error": "reworded", "foreign": true})));
-        assert!(!is_foreign(json!({"error": "this registry is not built for that", "foreign": false})));
-        assert!(is_foreign(json!({"error": "it is not built for amd64 but for [arm64]"})));
     }
 }

@@ -13,7 +13,7 @@ use skein_values::{size, wording};
 use tokio::time::Instant;
 
 use crate::api::{ApiRequest, Context, Method, Progress};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
 const CONVERT_PATH: &str = "/skein/v1/convert";
 /// How long the pods of a claim may take to end.
@@ -34,13 +34,13 @@ pub struct Usage {
     pub warnings: Vec<String>,
 }
 
-/// The usage of a namespace's claims, or of the one named. An earlier release reports nothing.
+/// The usage of a namespace's claims, or of the one named.
 ///
 /// # Errors
 /// When the API fails.
 pub async fn usage(cx: Context<'_>, namespace: &str, name: &str) -> Result<Usage, Error> {
     let path = format!("/skein/v1/volumes?namespace={}&name={}", encode(namespace), encode(name));
-    Ok(cx.get_unless(&path, &[404]).await?.map(serde_json::from_value).transpose()?.unwrap_or_default())
+    Ok(serde_json::from_value(cx.get(&path).await?)?)
 }
 
 /// A warning for each of these claims that will get no snapshot before an update.
@@ -79,12 +79,7 @@ async fn send_conversion(cx: Context<'_>, request: &ConvertRequest) -> Result<Co
     progress.show("waiting for its pods to end");
     let request =
         ApiRequest { method: Method::Post, path: CONVERT_PATH, body: Some(&body), timeout: Some(CONVERT_TIMEOUT) };
-    match cx.api.send(request).await {
-        Err(error) if error.kind == ErrorKind::UnknownRoute => {
-            Err(Error::failed("that node's skein converts no volumes").advise("upgrade it, and restart its daemon"))
-        }
-        response => Ok(serde_json::from_slice(&response?.bytes().await?)?),
-    }
+    Ok(serde_json::from_slice(&cx.api.send(request).await?.bytes().await?)?)
 }
 
 /// Whether a claim that does not exist was deleted by a conversion, which has not created it again.

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use skein_values::wording::fallback::SEE_CHECK;
+use skein_values::wording::SEE_CHECK;
 
 use crate::blocks::{BLOCKS, span};
 use crate::channel::{self, Key};

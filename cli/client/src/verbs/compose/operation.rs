@@ -1,7 +1,7 @@
 //! Has a node run a plan, and watches it. The rules are in `skein-operations`.
 //!
-//! The same executor runs here only if the node cannot take the plan: it is of an earlier release, the plan is too large for one
-//! request, or the user has rights to the plan's objects but not to the project as a whole.
+//! The same executor runs here only if the node cannot take the plan: the plan is too large for one request, or the user
+//! has rights to the plan's objects but not to the project as a whole.
 
 use std::time::Duration;
 
@@ -66,8 +66,8 @@ async fn call<T: DeserializeOwned>(client: &Client, path: &str, request: &(impl 
     Ok(serde_json::from_value(client.context().post(path, &json!(request)).await?)?)
 }
 
-fn is_unavailable(error: &Error) -> bool {
-    matches!(error.code(), Some(403 | 404))
+fn is_forbidden(error: &Error) -> bool {
+    error.code() == Some(403)
 }
 
 fn fits_in_request(plan: &Plan) -> bool {
@@ -78,7 +78,7 @@ fn fits_in_request(plan: &Plan) -> bool {
 pub(super) async fn latest(client: &Client, project: &str) -> Result<Option<Operation>, Error> {
     let request = WatchRequest { target: Target::Project(project.to_owned()), id: None, cursor: Cursor::default() };
     match call::<WatchResponse>(client, WATCH_PATH, &request).await {
-        Err(error) if is_unavailable(&error) => Ok(None),
+        Err(error) if is_forbidden(&error) => Ok(None),
         response => Ok(response?.operation),
     }
 }
@@ -113,12 +113,12 @@ pub(super) async fn with_retries<T>(
     Err(AttemptError::Stale.into())
 }
 
-/// `None`: the node cannot take the plan.
+/// `None`: the user may not start operations.
 async fn start(client: &Client, request: &StartRequest) -> Result<Option<Operation>, AttemptError> {
     match call(client, START_PATH, request).await {
         Ok(StartResponse::Started { operation }) => Ok(Some(operation)),
         Ok(StartResponse::Busy { .. } | StartResponse::Stale) => Err(AttemptError::Stale),
-        Err(error) if is_unavailable(&error) => Ok(None),
+        Err(error) if is_forbidden(&error) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
@@ -208,11 +208,6 @@ pub(super) async fn control(client: &Client, project: &str, path: &str) -> Resul
             );
         }
         Ok(StartResponse::Stale) => return Err(AttemptError::Stale.into()),
-        Err(error) if error.kind == ErrorKind::UnknownRoute => {
-            return Err(
-                Failure::new("that node's skein records no operations").next("run the interrupted command again")
-            );
-        }
         Err(error) => return Err(error.into()),
     };
     follow(client, &operation).await?;
@@ -230,7 +225,7 @@ pub(super) async fn control(client: &Client, project: &str, path: &str) -> Resul
 /// that it was last given.
 pub(super) struct Hold<'a> {
     client: &'a Client,
-    /// `None`: the node cannot take operations.
+    /// `None`: the user may not start operations.
     operation: Option<Operation>,
     /// The renewals end when the last receiver is dropped.
     is_lost: watch::Receiver<bool>,

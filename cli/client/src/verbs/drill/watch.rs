@@ -37,7 +37,7 @@ pub(super) async fn run(client: Client, flags: &DrillFlags) -> Result<(), Failur
     let _ = writeln!(io::stderr(), "Waiting for a drill. Start one on a node: sudo skein drill NODE --for 30s");
     let drill = timeout(WAIT_LIMIT, next_drill(&client)).await.map_err(|_| {
         Failure::new(format!("no drill has begun within {} minutes", WAIT_LIMIT.as_secs() / 60))
-            .next("if one has, upgrade all nodes")
+            .next("run this again, and then start a drill on a node")
     })?;
     let begun = Instant::now().checked_sub(Duration::from_millis(drill.elapsed_ms)).unwrap_or_else(Instant::now);
     let (length, tolerated) = (Duration::from_secs(drill.seconds), flags.tolerate.unwrap_or(Duration::ZERO));

@@ -4,18 +4,13 @@ use serde_json::{Value, json};
 use skein_values::json::elements;
 
 use crate::args::look::Format;
-use crate::client::{Client, ClientError};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::screen::{Screen, print, printable};
 use crate::table::Table;
 
 pub(super) async fn get(client: &Client, format: Option<Format>) -> Result<(), Failure> {
-    let answer = match client.get("/skein/v1/devices").await {
-        Err(ClientError::Refused { code: 404, .. }) => {
-            return Err(Failure::new("that node's skein finds no devices").next("upgrade it, and restart its daemon"));
-        }
-        answer => answer?,
-    };
+    let answer = client.get("/skein/v1/devices").await?;
     match format {
         Some(Format::Json) => print(&format!("{answer:#}\n")),
         Some(Format::Yaml) => print(&skein_web::yaml::print(&answer)),

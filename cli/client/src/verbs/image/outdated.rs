@@ -33,12 +33,7 @@ pub(super) async fn run(client: &Client, flags: &ListFlags) -> Result<(), Failur
     let namespace = flags.namespace.as_deref().or(client.remote().map(Remote::namespace));
     let query =
         namespace.filter(|name| !name.is_empty()).map(|name| format!("?namespace={}", skein_values::url::encode(name)));
-    let answer = match client.get(&format!("{PATH}{}", query.unwrap_or_default())).await {
-        Err(ClientError::Refused { code: 404, .. }) => {
-            return Err(Failure::new("that node's skein compares no images").next("upgrade it, and restart its daemon"));
-        }
-        answer => answer?,
-    };
+    let answer = client.get(&format!("{PATH}{}", query.unwrap_or_default())).await?;
     let Answer { items } = serde_json::from_value(answer).map_err(ClientError::OtherVersion)?;
     if flags.output.is_json() {
         return print_items(&Vec::from_iter(

@@ -87,12 +87,7 @@ fn ask_twice(name: &str) -> Result<Zeroizing<String>, Failure> {
 }
 
 async fn sessions(client: &Client) -> Result<SessionList, Failure> {
-    match client.get(SESSIONS_PATH).await {
-        Err(ClientError::Refused { code: 404, .. }) => {
-            Err(Failure::new("this node is of a version before 0.6, which has no passwords").next("upgrade all nodes"))
-        }
-        response => decode(response),
-    }
+    decode(client.get(SESSIONS_PATH).await)
 }
 
 pub(super) async fn list_sessions(client: &Client, output: &Output) -> Result<(), Failure> {

@@ -135,8 +135,7 @@ async fn request(
     loop {
         let claim = client.get(path).await?;
         let Some(answer) = condition(&claim, kind) else {
-            return Err(Failure::new("the request was withdrawn, or this machine runs an earlier release")
-                .next("run the command again"));
+            return Err(Failure::new("the request was withdrawn").next("run the command again"));
         };
         if answer.status != "Unknown" {
             annotate(Value::Null).await?;
@@ -145,7 +144,7 @@ async fn request(
         if answer.reason == "Requested" && begun.elapsed() > BEGIN_TIMEOUT {
             annotate(Value::Null).await?;
             return Err(Failure::new(format!("the check does not begin: {}", answer.message))
-                .next("it needs a majority, and all machines at release 0.4 or later; see skein status"));
+                .next("it needs a majority; see skein status"));
         }
         let problem = condition(&claim, HEALTHY_CONDITION).map(|healthy| format!(" ({})", healthy.message));
         let progress = format!("{}{}", answer.message, problem.unwrap_or_default());

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ObjectKey, Store};
 use skein_gossip::NodeId;
 use skein_values::volume_replicas::Remedy;
-use skein_values::wording::fallback;
+use skein_values::wording;
 
 use super::{Check, Inventory, Link, Observed};
 
@@ -69,7 +69,9 @@ impl Report {
     /// What helps with that.
     pub fn remedy(&self, volume: &ObjectKey) -> Option<Remedy> {
         let news = self.about(volume).filter(|news| !news.problem.is_empty())?;
-        Some(news.remedy.unwrap_or_else(|| fallback::remedy(&news.problem)))
+        // A worker's error arrives as text, without a remedy.
+        let by_text = if wording::needs_volume_check(&news.problem) { Remedy::Check } else { Remedy::Explain };
+        Some(news.remedy.unwrap_or(by_text))
     }
 
     /// The scrub of a volume that the user has requested.
@@ -123,7 +125,7 @@ mod tests {
         };
         assert_eq!(sent("reworded", Some(Remedy::Salvage)), Some(Remedy::Salvage));
         assert_eq!(sent("a firewall blocks it", Some(Remedy::Explain)), Some(Remedy::Explain));
-        assert_eq!(sent("see `skein volume salvage`", None), Some(Remedy::Salvage));
+        assert_eq!(sent("see `skein volume check`", None), Some(Remedy::Check));
         assert_eq!(serde_json::from_str::<Remedy>("\"later\"").ok(), Some(Remedy::Explain));
     }
 }

@@ -150,13 +150,9 @@ pub(super) fn need_room(folder: &Path, needed: u64) -> Result<(), Failure> {
 /// Has the daemon try whether it can read each part, and whether a volume on its disk takes it.
 pub(super) async fn try_parts(client: &Client, planned: &Migration) -> Result<(), Failure> {
     for part in planned.parts.iter().filter(|part| part.path.exists()) {
-        match client.post("/skein/v1/try-fill", &json!(FillTrial { path: part.path.clone() })).await {
-            // A daemon of an earlier release finds out when it copies.
-            Ok(_) | Err(ClientError::Refused { code: 404, .. }) => {}
-            Err(error) => {
-                return Err(Failure::new(format!("{} cannot move: {error}; nothing was stopped", part.title))
-                    .next("fix that, or leave a folder where it is with --keep-path"));
-            }
+        if let Err(error) = client.post("/skein/v1/try-fill", &json!(FillTrial { path: part.path.clone() })).await {
+            return Err(Failure::new(format!("{} cannot move: {error}; nothing was stopped", part.title))
+                .next("fix that, or leave a folder where it is with --keep-path"));
         }
     }
     Ok(())
