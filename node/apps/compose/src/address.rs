@@ -68,15 +68,6 @@ pub struct Settings {
     address_keys: BTreeMap<String, String>,
 }
 
-/// How a reservation is stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reservation {
-    /// Under a key of its own, which merges with concurrent reservations.
-    OwnKey,
-    /// In the one list that version 0.5 knows.
-    List,
-}
-
 fn key_of(address: Ipv4Addr) -> String {
     format!("reserved.{address}")
 }
@@ -104,14 +95,11 @@ impl Settings {
     /// The keys to write so that a project gets an address; `None`: there are none. It also becomes the address of Ingresses, if the
     /// project has some and they have none.
     #[must_use]
-    pub fn reserving(&self, address: Ipv4Addr, has_ingress: bool, form: Reservation) -> Option<Value> {
+    pub fn reserving(&self, address: Ipv4Addr, has_ingress: bool) -> Option<Value> {
         let mut data = Value::Null;
-        if !self.names(address) && form == Reservation::OwnKey {
+        if !self.names(address) {
+            // Unlike an entry in the list `reserved`, a separate key merges with concurrent reservations.
             data[key_of(address)] = json!("");
-        } else if !self.names(address) {
-            let others = self.reserved.trim().trim_end_matches(',');
-            data["reserved"] =
-                json!(if others.is_empty() { address.to_string() } else { format!("{others},{address}") });
         }
         if has_ingress && !self.has_ingress() {
             data["ingress"] = json!(address);
@@ -190,7 +178,7 @@ mod tests {
     #[test]
     fn an_address_with_its_own_key_is_reserved() {
         let address = Ipv4Addr::new(10, 0, 0, 9);
-        let data = Settings::default().reserving(address, false, Reservation::OwnKey).unwrap();
+        let data = Settings::default().reserving(address, false).unwrap();
         assert_eq!(data, json!({"reserved.10.0.0.9": ""}));
         assert!(serde_json::from_value::<Settings>(data).unwrap().names(address));
     }
@@ -198,17 +186,10 @@ mod tests {
     #[test]
     fn reserving_adds_only_what_is_missing() {
         let reserving = |data: Value, has_ingress| {
-            serde_json::from_value::<Settings>(data).unwrap().reserving(
-                Ipv4Addr::new(10, 0, 0, 9),
-                has_ingress,
-                Reservation::List,
-            )
+            serde_json::from_value::<Settings>(data).unwrap().reserving(Ipv4Addr::new(10, 0, 0, 9), has_ingress)
         };
-        assert_eq!(reserving(json!({}), true), Some(json!({"reserved": "10.0.0.9", "ingress": "10.0.0.9"})));
-        assert_eq!(
-            reserving(json!({"reserved": "10.0.0.99,"}), false),
-            Some(json!({"reserved": "10.0.0.99,10.0.0.9"}))
-        );
+        assert_eq!(reserving(json!({}), true), Some(json!({"reserved.10.0.0.9": "", "ingress": "10.0.0.9"})));
+        assert_eq!(reserving(json!({"reserved": "10.0.0.99,"}), false), Some(json!({"reserved.10.0.0.9": ""})));
         assert_eq!(reserving(json!({"reserved": "10.0.0.1, 10.0.0.9", "ingress": "10.0.0.2"}), true), None);
     }
 }

@@ -69,7 +69,7 @@ pub struct Record {
     pub pulled: BTreeMap<String, Pulled>,
     /// The paths to which Docker's own containers may write too.
     pub shared: BTreeSet<PathBuf>,
-    /// For a workload of an earlier release, the host name that it had. Some programs keep their data under it.
+    /// For a workload, the host name that `legacy::keep_hostnames` has preserved.
     pub hostnames: BTreeMap<String, String>,
     /// The external networks that are macvlan or ipvlan networks of the home's Docker, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -89,7 +89,7 @@ pub struct Record {
     /// The updates that were undone; `None`: there never was one. An undo writes them beside the record, into an annotation.
     #[serde(skip)]
     pub holds: Option<Holds>,
-    /// The files of its last `up`, under keys of their own in the Secret. `None`: an earlier release has deployed it from a directory.
+    /// The files of its last `up`, under keys of their own in the Secret. `None`: no source is stored.
     #[serde(skip)]
     pub source: Option<Source>,
     /// Set by `migrate`: containers have the names that Docker Compose gives them. It lists those that had another, by service.
@@ -211,7 +211,7 @@ pub(crate) struct Summary {
     pub(crate) patience_s: u64,
     /// A hash of its containers as `up` wrote them.
     pub(crate) fingerprint: String,
-    /// The profiles of its first service. `None`: an earlier release has written it, without this and the fields below.
+    /// The profiles of its first service. `None`: see [`crate::legacy`].
     pub(crate) profiles: Option<Vec<String>>,
     /// The workloads that it depends on, each with what it waits for.
     pub(crate) after: BTreeMap<String, String>,

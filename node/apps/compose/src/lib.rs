@@ -15,6 +15,7 @@ mod images;
 mod json;
 pub mod kept;
 mod lan;
+mod legacy;
 mod load;
 mod merge;
 mod moved;

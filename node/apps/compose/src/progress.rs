@@ -282,7 +282,7 @@ fn settle_s(pod: &Value, name: &str, now_ms: Option<u64>) -> u64 {
     }
 }
 
-/// `None`: an earlier release has made the pod.
+/// `None`: the pod has no such label.
 fn docker_name(pod: &Value, container: &str) -> Option<String> {
     let engine: Value = serde_json::from_str(annotation(pod, ENGINE)?).ok()?;
     Some(engine[container]["labels"][CONTAINER_NAME].as_str()?.replace(POD, name_of(pod)))

@@ -14,15 +14,13 @@ use skein_docker_view::{Circles, Description};
 use skein_values::dns::{NETWORKS_ANNOTATION, listed};
 use skein_values::engine;
 
-use crate::cluster::{Cluster, Record, annotation, is, is_workload, name_of, owner_of, summary_of};
+use crate::cluster::{Cluster, Record, annotation, is_workload, name_of, owner_of, summary_of};
 use crate::json::Json as _;
 use crate::names::{ENGINE, PROJECT, familiar, label};
 use crate::plan::{Request, Step};
 use crate::problem::Problem;
 
 pub(crate) const PROXY: &str = skein_values::compose::PROXY_LABEL;
-/// The first release whose nodes serve the socket, and make interfaces on their LAN.
-pub(crate) const FIRST_RELEASE: u32 = 5;
 
 /// What all namespaces have that decides who serves a service's labels. It is empty for a user who may not read that.
 #[derive(Debug, Clone, Default)]
@@ -106,21 +104,6 @@ pub(crate) fn is_traefik_image(image: &str) -> bool {
 /// Whether a path is the socket of an engine.
 pub(crate) fn is_engine_socket(path: &str) -> bool {
     matches!(path.rsplit('/').next(), Some("docker.sock" | "podman.sock"))
-}
-
-/// A machine whose skein has neither the socket nor interfaces on its LAN. One that is away holds no project back: the API refuses if it
-/// still counts.
-pub(crate) fn outdated_machine(cluster: &Cluster) -> Option<&str> {
-    machine_before(cluster, FIRST_RELEASE)
-}
-
-/// A reachable machine whose skein is older than a release.
-pub(crate) fn machine_before(cluster: &Cluster, first: u32) -> Option<&str> {
-    let release = |node: &Value| {
-        node["status"]["nodeInfo"]["kubeletVersion"].text().strip_prefix("0.")?.split('.').next()?.parse::<u32>().ok()
-    };
-    let is_outdated = |node: &&Value| is(node, "Ready") && release(node).is_some_and(|number| number < first);
-    cluster.all("Node").find(is_outdated).map(name_of)
 }
 
 /// Rule 2: the steps that make way for the Traefiks among these workloads, and what to say of them.

@@ -4,8 +4,7 @@
 //! 1. The source gives the same objects as the directory that it was captured from. So it has every file that loading reads, the
 //!    files that services have as copies, and the shell variables that have an effect.
 //! 2. A source that cannot do so is *partial*, and is never deployed: a missing copy would silently become a path of the host.
-//! 3. The source shares the record's Secret, so a rollback restores both, and an earlier release that writes the record removes the
-//!    source instead of leaving a stale one.
+//! 3. The source shares the record's Secret, so a rollback restores both.
 
 mod capture;
 
@@ -20,6 +19,7 @@ use serde_json::Value;
 use skein_values::compose::{SOURCE_FILE_KEY, SOURCE_VARIABLES_KEY};
 
 use crate::files::{Entry, Files};
+use crate::legacy;
 use crate::load::Options;
 use crate::problem::Problem;
 use crate::variables::Variables;
@@ -79,12 +79,12 @@ impl Source {
         Source { text, variables, layout }
     }
 
-    /// Reads the source in a record's Secret. Earlier releases stored only pasted projects, without a layout.
+    /// Reads the source in a record's Secret.
     pub(crate) fn of(secret: &Value, project: &str) -> Option<Self> {
         let decode = |key: &str| String::from_utf8(STANDARD.decode(secret["data"][key].as_str()?).ok()?).ok();
         let (text, variables) = (decode(SOURCE_FILE_KEY)?, decode(SOURCE_VARIABLES_KEY).unwrap_or_default());
         match decode(LAYOUT_KEY) {
-            None => Some(Source::pasted(project, text, variables)),
+            None => Some(legacy::source_without_layout(project, text, variables)),
             Some(layout) => Some(Source { text, variables, layout: serde_json::from_str(&layout).ok()? }),
         }
     }

@@ -60,7 +60,7 @@ pub struct Service {
 }
 
 impl Description {
-    /// `None`: an earlier release has written the workload, or somebody has changed the annotation.
+    /// `None`: the annotation is missing or invalid.
     #[must_use]
     pub fn of(workload: &Value) -> Option<Self> {
         serde_json::from_str(workload["metadata"]["annotations"][DESCRIPTION_ANNOTATION].as_str()?).ok()

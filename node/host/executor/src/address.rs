@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_compose::Cluster;
-use skein_compose::address::{self, Reservation, SETTINGS, Settings};
+use skein_compose::address::{self, SETTINGS, Settings};
 
 use crate::api::Context;
 use crate::error::Error;
@@ -86,15 +86,9 @@ impl StoredSettings {
     ) -> Result<Option<Value>, Error> {
         let has_ingress = objects.iter().any(address::is_ingress);
         // A namespace's user can choose within the range, and is warned by the daemon otherwise.
-        let data = |form| self.settings.reserving(address, has_ingress, form).filter(|_| !self.is_hidden);
-        let written = match self.write_keys(cx, data(Reservation::OwnKey), query).await {
-            // Some machine runs an earlier release.
-            Err(error) if error.code() == Some(422) => self.write_keys(cx, data(Reservation::List), query).await,
-            written => written,
-        };
-        match written {
-            // The same holds while a machine runs a release without reservations.
-            Err(error) if matches!(error.code(), Some(403 | 422)) && self.settings.has_range() => Ok(None),
+        let data = self.settings.reserving(address, has_ingress).filter(|_| !self.is_hidden);
+        match self.write_keys(cx, data, query).await {
+            Err(error) if error.code() == Some(403) && self.settings.has_range() => Ok(None),
             written => written,
         }
     }

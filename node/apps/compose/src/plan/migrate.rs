@@ -282,7 +282,7 @@ impl Planner<'_> {
         let own = names::label(&path.file_name().unwrap_or(path.as_os_str()).to_string_lossy());
         let name = format!("{kind}-{}-{}", own[..own.len().min(24)].trim_end_matches('-'), names::hash(&title));
         let mut claim = cluster::object(CLAIM, &self.plan.after.namespace, &name);
-        // To a release that knows no moved paths it is external, and so spared by `down -v`.
+        // Marking it as external is a second guard against `down -v`.
         claim["metadata"]["annotations"] = json!({PATH: title, EXTERNAL: "true", ONE_FILE: is_file.then_some("true")});
         claim["metadata"]["annotations"][READ_ONLY] = self.is_only_read(path).then_some("true").into();
         let size = format!("{}Gi", if is_file { FILE_GIB } else { FOLDER_GIB });

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::is_finished;
 use crate::cluster::{Cluster, name_of, summary_of};
 use crate::json::Json as _;
+use crate::legacy;
 use crate::problem::Problem;
 use crate::project::Project;
 
@@ -66,11 +66,10 @@ pub fn select(
     Ok(chosen.intersection(&existing).cloned().collect())
 }
 
-/// Earlier releases noted no profiles. What has ended may then be a restore that must not run again.
 fn is_active(workload: &Value, active: &[String]) -> bool {
     match summary_of(workload).profiles {
         Some(own) => own.is_empty() || active.iter().any(|name| name == "*" || own.contains(name)),
-        None => !is_finished(workload),
+        None => legacy::is_active(workload),
     }
 }
 

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::{DockerContainer, Step, capacity, docker, is_finished, is_stopped, stop, switch};
-use crate::cluster::{self, Cluster, Record, annotation, name_of, needs, summary_of};
+use crate::cluster::{self, Cluster, Record, annotation, name_of, summary_of};
 use crate::copied_files;
 use crate::files::Files;
 use crate::json::Json as _;
+use crate::legacy;
 use crate::names::{COPIES, PROJECT, START_AFTER, WORKLOAD};
 use crate::problem::Problem;
 
@@ -136,13 +137,7 @@ pub(super) fn resume(cluster: &Cluster, chosen: &[&Value], starting: &[&str], he
 fn take_copies(workload: &mut Value, here: &Here, warnings: &mut Vec<Problem>) -> Result<Vec<Value>, Problem> {
     let summary = summary_of(workload);
     let services = summary.services.join(", ");
-    let volumes = workload["spec"]["template"]["spec"]["volumes"].items();
-    if summary.profiles.is_none() && volumes.iter().any(|one| one["configMap"].is_object() || one["secret"].is_object())
-    {
-        let what =
-            format!("{services} keeps the files that an earlier release has copied; for edits: skein compose up");
-        warnings.push(Problem::plain(what));
-    }
+    warnings.extend(legacy::stale_files_warning(workload));
     match here.source() {
         _ if summary.copies.is_empty() => Ok(Vec::new()),
         Some(folder) => copied_files::take(workload, &folder, here.files, &here.record.salt).map_err(|why| {
@@ -200,8 +195,7 @@ fn is_unhealthy(cluster: &Cluster, name: &str) -> bool {
 /// Has a workload's pods wait for those of its dependencies that will be there. This is no part of the template's hash.
 pub(crate) fn order(workload: &mut Value, is_there: impl Fn(&str, &str) -> bool) {
     let mut after = summary_of(workload).after;
-    // Earlier releases have it only there.
-    after.extend(needs(workload).map(|(name, until)| (name.to_owned(), until.to_owned())));
+    legacy::add_dependencies(&mut after, workload);
     after.retain(|name, until| is_there(name, until));
     let list = Vec::from_iter(after.iter().map(|(name, until)| format!("{name}={until}"))).join(",");
     set_order(workload, Some(list.as_str()).filter(|list| !list.is_empty()));

@@ -18,6 +18,7 @@ use crate::cluster::{
 use crate::files::Files;
 use crate::json::Json as _;
 use crate::kept;
+use crate::legacy;
 use crate::names::{FIXED_ADDRESS, HASH, ONE_OFF, PROJECT, START_AFTER, STOPPED};
 use crate::observed::Observed;
 use crate::problem::{Problem, Report};
@@ -100,11 +101,7 @@ pub fn record(project: &Project, files: &dyn Files, cluster: &Cluster, request: 
     request.programs.iter().for_each(|(name, program)| record.note_program(name, program.as_ref()));
     record.release(&request.renewed_images);
     record.review_holds(project, cluster, &project.select(&request.services, !request.no_deps));
-    for old in cluster.workloads().filter(|one| summary_of(one).profiles.is_none()) {
-        if let [pod] = cluster.pods(name_of(old))[..] {
-            record.hostnames.insert(name_of(old).to_owned(), name_of(pod).to_owned());
-        }
-    }
+    legacy::keep_hostnames(&mut record, cluster);
     let named = project.select(&request.services, false);
     let is_recreated = |service: &String| match named.contains(service) {
         true => request.force_recreate || request.renew_unnamed,

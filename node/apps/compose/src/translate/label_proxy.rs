@@ -50,14 +50,6 @@ impl LabelProxy {
         }
     }
 
-    /// The first release whose socket shows all that the proxy needs.
-    pub(super) fn first_release(self) -> u32 {
-        match self {
-            LabelProxy::Caddy => 5,
-            LabelProxy::Nginx => 6,
-        }
-    }
-
     /// Tells the proxy how to find its own networks, unless its service does. `id` is unique among the cluster's services.
     pub(super) fn configure(
         self,

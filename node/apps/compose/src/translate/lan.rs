@@ -13,7 +13,6 @@ use crate::cluster::{annotation, name_of};
 use crate::json::Json as _;
 use crate::lan::DockerNetwork;
 use crate::names::label;
-use crate::proxy::outdated_machine;
 
 /// On a Service: the addresses that its pod has on networks of its machine.
 pub(super) const LAN_ADDRESSES: &str = "compose.skein.dev/lan-addresses";
@@ -70,9 +69,6 @@ impl Translator<'_> {
         let member = &service["networks"][key];
         let (driver, usual_mode) =
             if kind == "ipvlan" { (LanDriver::Ipvlan, "l2") } else { (LanDriver::Macvlan, "bridge") };
-        if let Some(machine) = outdated_machine(self.setting.cluster) {
-            return Err(format!("a {kind} network needs skein 0.5 on all machines; upgrade {machine}"));
-        }
         if let Some(mode) =
             network.options.get(&format!("{kind}_mode")).filter(|mode| !["", usual_mode].contains(&mode.as_str()))
         {

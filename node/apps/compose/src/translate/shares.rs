@@ -75,7 +75,7 @@ impl Translator<'_> {
         let others = Vec::from_iter(
             options.filter(|option| !option.starts_with("addr=") && !matches!(*option, "" | "rw" | "ro")),
         );
-        // Only `csi` takes options. Without any the volume is as earlier releases wrote it, so that its pods stay.
+        // Only `csi` takes options. Without any the volume must stay `nfs`, since a change would replace running pods.
         if others.is_empty() {
             return json!({"nfs": {"server": server, "path": export, "readOnly": is_read_only}});
         }

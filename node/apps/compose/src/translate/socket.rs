@@ -9,7 +9,7 @@ use super::label_proxy::{LabelProxy, is_outdated_nginx_proxy, routing_variables}
 use super::{Pod, Translator, at};
 use crate::json::Json as _;
 use crate::names::label;
-use crate::proxy::{FIRST_RELEASE, PROXY, Proxy, is_engine_socket, is_traefik_image, machine_before};
+use crate::proxy::{PROXY, Proxy, is_engine_socket, is_traefik_image};
 use crate::short::range;
 
 /// Where a service gets the socket that asks for it and mounts none.
@@ -60,33 +60,18 @@ impl<'a> Translator<'a> {
         proxy == name || settings(self.service(proxy)).any(|text| urls.iter().any(|url| text.contains(url)))
     }
 
-    /// The proxies of the project that read the socket of a service, each with the first release that serves it.
-    fn socket_readers(&self, name: &str) -> Vec<(&'a str, u32)> {
-        let first_release = |service: &Value| {
-            LabelProxy::of(service).map(LabelProxy::first_release).or(is_traefik(service).then_some(FIRST_RELEASE))
-        };
-        let services = self.project.model["services"].entries();
-        let proxies = services.filter_map(|(proxy, service)| Some((proxy.as_str(), first_release(service)?)));
-        proxies.filter(|(proxy, _)| self.reads_socket_of(proxy, name)).collect()
+    /// Whether a proxy of the project reads the socket of a service.
+    fn has_socket_reader(&self, name: &str) -> bool {
+        self.project.model["services"].entries().any(|(proxy, service)| {
+            (is_traefik(service) || LabelProxy::of(service).is_some()) && self.reads_socket_of(proxy, name)
+        })
     }
 
-    fn wants_cluster_socket(&self, name: &str) -> bool {
+    fn has_cluster_socket(&self, name: &str) -> bool {
         match self.service(name)["x-skein"]["socket"].as_str() {
             Some(choice) => choice == "cluster",
-            None => mounts_socket(self.service(name)) && !self.socket_readers(name).is_empty(),
+            None => mounts_socket(self.service(name)) && self.has_socket_reader(name),
         }
-    }
-
-    /// A machine whose release does not yet serve the readers of a service's socket, and the release that does.
-    fn outdated_machine(&self, name: &str) -> Option<(&'a str, u32)> {
-        let release = self.socket_readers(name).into_iter().map(|(_, release)| release).max()?;
-        Some((machine_before(self.setting.cluster, release)?, release))
-    }
-
-    /// A service that has not asked for it runs as before until all nodes are upgraded.
-    fn has_cluster_socket(&self, name: &str) -> bool {
-        let has_asked = self.service(name)["x-skein"]["socket"].is_string();
-        self.wants_cluster_socket(name) && (has_asked || self.outdated_machine(name).is_none())
     }
 
     /// Whether a service reads the cluster's socket, be it its own or a filter's.
@@ -145,12 +130,6 @@ impl<'a> Translator<'a> {
                     "a service has the cluster's socket once; remove one",
                 );
             }
-        } else if let Some((machine, release)) = self.outdated_machine(name).filter(|_| self.wants_cluster_socket(name))
-        {
-            let what = format!(
-                "the proxy finds no services until all machines have skein 0.{release}; upgrade {machine}, and type up again"
-            );
-            self.warn(&at(name, "volumes"), what);
         } else if mounts.next().is_some() && (is_traefik(service) || LabelProxy::of(service).is_some()) {
             let what = "the proxy finds no address of skein's services through its machine's socket";
             self.warn(&at(name, "x-skein.socket"), what);

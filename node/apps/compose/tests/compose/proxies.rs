@@ -94,15 +94,6 @@ fn others_choose_their_socket() {
 }
 
 #[test]
-fn an_older_node_keeps_traefik_as_it_was() {
-    let mut world = away_from_home();
-    world.get("Node", "shed")["status"]["nodeInfo"]["kubeletVersion"] = "0.4.0".into();
-    assert!(said(&world.plan(&folder(PROXY)).unwrap()).contains("upgrade shed"));
-    world.up(&folder(PROXY));
-    assert!(socket_of(&world, "traefik").is_null());
-}
-
-#[test]
 fn labels_are_traefiks_or_an_ingresss() {
     let mut world = World::default();
     let first = plan_among(&world, SITE, &[]);
