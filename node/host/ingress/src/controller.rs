@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
 use serde_json::Value;
-use skein_model::release::Features;
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{self, Routing};
 use skein_netplan::planner::KEPT;
@@ -52,8 +51,6 @@ pub struct Desired {
     pub secrets: BTreeMap<NameIn, Arc<Value>>,
     /// How certificates are ordered.
     pub acme: Settings,
-    /// The features that all nodes have.
-    pub features: Features,
     /// The ports that containers and Services have on this node, each with the reason.
     pub taken_ports: BTreeMap<u16, String>,
     /// The ports that are kept for programs of the host.

@@ -23,7 +23,6 @@ use rcgen::{
 use rustls::sign::CertifiedKey;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
-use skein_model::release::Feature;
 use skein_netplan::endpoints::NameIn;
 
 use crate::acme::Cluster;
@@ -109,7 +108,7 @@ pub async fn certify(
     now_s: i64,
 ) -> Result<(), HomeError> {
     let hosts = hosts(desired);
-    if hosts.is_empty() || !desired.features.has(Feature::PrivateAuthority) {
+    if hosts.is_empty() {
         return Ok(());
     }
     // `desired` may not have this node's own last write yet.

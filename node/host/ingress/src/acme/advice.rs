@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use instant_acme::{CertificateIdentifier, Error};
 use serde_json::{Value, json};
-use skein_model::release::Feature;
 use skein_netplan::endpoints::NameIn;
 
 use super::account::{Attempt, Stored};
@@ -53,9 +52,6 @@ impl LastChecked {
 
     /// The next Secret to ask about, which counts as asked from now on.
     fn next<'a>(&mut self, desired: &'a Desired, now_s: i64) -> Option<(&'a NameIn, &'a Value)> {
-        if !desired.features.has(Feature::RenewalAdvice) {
-            return None;
-        }
         self.0.retain(|_, asked_s| (0..INTERVAL_S).contains(&(now_s - *asked_s)));
         let mut unasked = desired.routing.certificates.iter().filter(|wanted| !self.0.contains_key(&wanted.secret));
         let (name, secret) = unasked.find_map(|wanted| {
@@ -93,7 +89,7 @@ mod tests {
     #[test]
     fn the_authority_is_asked_about_its_own_certificates_every_few_hours() {
         let acme = Settings::of(&json!({"data": {"directory": "https://ca"}}));
-        let mut desired = Desired { acme, features: skein_model::release::Features::SUPPORTED, ..desired(&[]) };
+        let mut desired = Desired { acme, ..desired(&[]) };
         let (mut secret, mut asked) = (tls_secret("tls.test").0, LastChecked::default());
         desired.secrets.insert(name("cert"), Arc::new(secret.clone()));
         assert!(asked.next(&desired, 0).is_none(), "it is the user's");

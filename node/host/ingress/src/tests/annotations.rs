@@ -3,8 +3,6 @@
 use std::future::ready;
 use std::sync::Mutex;
 
-use skein_model::release::Features;
-
 use super::*;
 use crate::{acme, home};
 
@@ -225,11 +223,8 @@ async fn certificate_at(ports: Ports) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn all_nodes_serve_one_certificate_for_a_private_host_once_all_are_upgraded() {
+async fn all_nodes_serve_one_certificate_for_a_private_host() {
     let (cluster, mut desired) = (Stored::default(), desired(&[backend().await]));
-    home::certify(&cluster, &desired, ready(Ok(())), 0).await.unwrap();
-    assert!(cluster.0.lock().unwrap().is_none());
-    desired.features = Features::SUPPORTED;
     let lost = home::certify(&cluster, &desired, ready(Err("another node has the Lease".to_owned())), 0).await;
     assert!(lost.is_err() && cluster.0.lock().unwrap().is_none());
     for _ in 0..2 {
