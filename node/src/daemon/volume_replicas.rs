@@ -15,7 +15,6 @@ use skein_handle::clock::Clock;
 use skein_handle::core_handle::CoreHandle;
 use skein_model::lease::restart::EXTENSION;
 use skein_model::reachability::DaemonLink;
-use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 use skein_model::volume_replicas::{
     Inventory, Observed, Order, PINGS_STOPPED_AFTER, RUN_DURATION, Report, SNAPSHOT_KIND, Service,
@@ -133,13 +132,8 @@ impl ReplicaReconciler {
         let (mut changed_at, mut peers_due) = (Instant::now(), Instant::now());
         loop {
             let wanted = changes.borrow_and_update().clone();
-            if (!wanted.is_empty() || !self.host.has_sums()) && peers_due <= Instant::now() {
-                let Ok((peers, features)) = self.core.query(|node, _| (peers(node), node.features())).await else {
-                    return;
-                };
-                if features.has(Feature::Checksums) {
-                    self.host.enable_sums();
-                }
+            if !wanted.is_empty() && peers_due <= Instant::now() {
+                let Ok(peers) = self.core.query(|node, _| peers(node)).await else { return };
                 (self.peers, peers_due) = (peers, Instant::now() + PEERS_INTERVAL);
             }
             let step = spawn_blocking(move || {
@@ -289,7 +283,6 @@ impl ReplicaReconciler {
             bytes,
             mount,
             copies,
-            has_sums: self.host.has_sums(),
             awaits_promise: service.awaits_promise,
             is_replica_fenced: service.is_replica_fenced,
             is_leased,
@@ -356,7 +349,7 @@ fn inventory(
 ) -> Inventory {
     let own = |(id, seen): (&String, &Observation)| {
         let volume = seen.name.parse::<ObjectKey>().ok().filter(|volume| volume.uid(cluster).to_string() == *id)?;
-        Some((volume, observation::observed(seen, host.has_sums(), clock)))
+        Some((volume, observation::observed(seen, clock)))
     };
     let mut copies: BTreeMap<ObjectKey, Observed> = seen.iter().filter_map(own).collect();
     for (volume, (problem, _)) in problems {

@@ -62,8 +62,6 @@ pub struct Host {
     program: Program,
     secret: Key,
     listen: SocketAddr,
-    /// Whether new copies get sums. Clones share it.
-    has_sums: Arc<AtomicBool>,
     /// Whether the receiver must not be started again. Clones share it.
     is_going_down: Arc<AtomicBool>,
 }
@@ -152,8 +150,7 @@ impl Host {
         let tag = volume_mounts::tag(&data);
         let run = Path::new(RUN).join(format!("{RUN_PREFIX}{tag}"));
         let mounts = volume_mounts::parent(&tag);
-        let (has_sums, is_going_down) = Default::default();
-        let host = Host { data, run, mounts, program, secret, listen, has_sums, is_going_down };
+        let host = Host { data, run, mounts, program, secret, listen, is_going_down: Arc::default() };
         host.adopt_old_mounts();
         for unfinished in entries(&host.data.join(COPIES)).filter(|name| name.ends_with(UNFINISHED)) {
             // The receiver may be making it just now, and then tries again.
@@ -187,17 +184,6 @@ impl Host {
     #[must_use]
     pub fn mounts(&self) -> &Path {
         &self.mounts
-    }
-
-    /// All nodes understand sums, so new copies get them from now on.
-    pub fn enable_sums(&self) {
-        self.has_sums.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether they do.
-    #[must_use]
-    pub fn has_sums(&self) -> bool {
-        self.has_sums.load(Ordering::Relaxed)
     }
 
     /// Whether it has a copy of any volume.
@@ -454,7 +440,7 @@ impl Host {
     /// # Errors
     /// When it has a copy here already, or the disk fails.
     pub fn import(&self, id: &str, name: &str, bytes: u64) -> io::Result<Import> {
-        Import::begin(&self.copy(id), name, bytes, self.has_sums())
+        Import::begin(&self.copy(id), name, bytes, true)
     }
 
     /// Syncs the file system of a volume that is served here, freezes it, and pauses its writes until [`View::resume`], for at most 2 s.

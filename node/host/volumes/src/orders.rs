@@ -28,8 +28,6 @@ pub struct Service {
     pub mount: bool,
     /// The nodes that are sent its writes, by id.
     pub copies: BTreeMap<String, Peer>,
-    /// Whether all nodes understand sums, so that its copies get them.
-    pub has_sums: bool,
     /// Whether the worker must wait out this node's promise to the previous primary.
     pub awaits_promise: bool,
     /// Whether the current or last mount is under replica fencing.

@@ -4,7 +4,7 @@
 //!    So it needs no flush of its own: one that a power cut has lost or torn, or that has rotted, leaves the extent without sums, and never
 //!    with wrong ones. The same holds if a release without sums has written the extent.
 //! 2. The sum of a block of zeros is 0, so an extent that was never written needs no record.
-//! 3. A copy has sums once the file exists. It is made when all nodes are of the fourth release.
+//! 3. A copy has sums once the file exists. A primary creates the file when it starts, and the other replicas at its greeting.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -73,9 +73,8 @@ pub(crate) fn main(dir: &Path) -> io::Result<()> {
         std::process::exit(ENDED)
     };
     let wanted = (first.service.epoch, rounded(first.service.bytes));
-    if first.service.has_sums
-        && let Err(error) = sums::enable(&first.copy)
-    {
+    // A replica that has no checksums yet gets them from its first scrub.
+    if let Err(error) = sums::enable(&first.copy) {
         eprintln!("the replica stays without checksums until its next start: {error}");
     }
     let primary = Primary::open(&first.copy, wanted, first.secret, Box::new(fail.clone())).inspect_err(&fail)?;
@@ -194,13 +193,12 @@ impl Control {
         }
     }
 
-    /// Puts the current orders in force, and returns the status. Another program, a larger size or sums take a new worker.
+    /// Puts the current orders in force, and returns the status. Another program or a larger size takes a new worker.
     fn obey(&self) -> io::Result<Vec<u8>> {
         let mut check = self.check.lock();
         let orders: WorkerOrders = orders::read(&self.dir)?;
         let has_grown = rounded(orders.service.bytes) > self.primary.store().bytes();
-        let gets_sums = orders.service.has_sums && !self.first.service.has_sums;
-        if orders.program != self.first.program || has_grown || gets_sums {
+        if orders.program != self.first.program || has_grown {
             std::process::exit(REPLACED);
         }
         self.primary.instruct(&orders.service.copies);

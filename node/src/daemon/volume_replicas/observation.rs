@@ -9,8 +9,7 @@ use skein_model::volume_replicas::{
 use skein_runtime::since_boot;
 use skein_volumes::{LinkState, Observation, State};
 
-/// `has_sums`: whether copies get sums by now.
-pub(super) fn observed(seen: &Observation, has_sums: bool, clock: Clock) -> Observed {
+pub(super) fn observed(seen: &Observation, clock: Clock) -> Observed {
     let header = seen.header.as_ref();
     let unreadable = || header.err().map(|why| (why.clone(), Some(Remedy::Explain)));
     let (problem, remedy) = problem(seen).or_else(unreadable).unwrap_or_default();
@@ -30,7 +29,7 @@ pub(super) fn observed(seen: &Observation, has_sums: bool, clock: Clock) -> Obse
         used_bytes: coarse(seen.used_bytes),
         lineage: seen.lineage.clone(),
         is_confirmed: seen.is_confirmed,
-        is_scrub_due: has_sums && seen.health.is_scrub_due(),
+        is_scrub_due: seen.health.is_scrub_due(),
         check: check(seen),
         pings: match seen.pinged_at {
             Some(at) if since_boot() < at + PINGS_STOPPED_AFTER => Pings::Arriving,

@@ -9,16 +9,7 @@ fn mounting(root: &Path) -> (Host, RunDeadline) {
     let program = Program { path: PathBuf::new(), identity: (0, 0, 0) };
     let [data, run, mounts] = ["data", "run", "mounts"].map(|name| root.join(name));
     let (secret, listen) = ([0; 32], SocketAddr::from(([127, 0, 0, 1], 0)));
-    let host = Host {
-        data,
-        run,
-        mounts,
-        program: program.clone(),
-        secret,
-        listen,
-        has_sums: Arc::default(),
-        is_going_down: Arc::default(),
-    };
+    let host = Host { data, run, mounts, program: program.clone(), secret, listen, is_going_down: Arc::default() };
     let service = Service { epoch: 1, mount: true, is_replica_fenced: true, ..Service::default() };
     let disk = host.mount(ID).with_extension("disk");
     let orders = WorkerOrders { program, secret, volume: ID.to_owned(), copy: host.copy(ID), disk, service };
