@@ -20,6 +20,7 @@ mod error;
 mod folder;
 mod health;
 mod keys;
+mod legacy;
 mod listing;
 mod location;
 mod lock;

@@ -9,6 +9,7 @@ use crate::cluster::Form;
 use crate::error::{Error, Result};
 use crate::folder::{EMPTY_BYTES, END_BYTES};
 use crate::keys::ChunkId;
+use crate::legacy;
 use crate::schedule::Routine;
 
 /// The unit in which an image's data is counted, in bytes.
@@ -91,7 +92,7 @@ pub(crate) struct SavedVolume {
     pub(crate) chunks: Vec<Option<ChunkId>>,
     /// An image's stamp for each extent.
     pub(crate) stamps: Vec<u64>,
-    /// For the extents of an image that are partly zeros, how many blocks are not. Releases up to 5 do not count them.
+    /// For the extents of an image that are partly zeros, how many blocks are not.
     #[serde(skip)]
     pub(crate) used_blocks: BTreeMap<u32, u32>,
 }
@@ -113,8 +114,7 @@ impl Manifest {
         for volume in &mut manifest.volumes {
             volume.used_blocks = manifest.notes.used_blocks.remove(&volume.uid).unwrap_or_default();
         }
-        // Releases up to 5 store the sum of the capacities.
-        manifest.summary.volume_bytes = manifest.volumes.iter().map(SavedVolume::data_bytes).sum();
+        legacy::upgrade(&mut manifest);
         Some(manifest)
     }
 
@@ -163,7 +163,7 @@ impl SavedVolume {
         }
     }
 
-    /// Whether not even its folder was found. Releases 1 and 2 store a missing folder so.
+    /// Whether not even its folder was found.
     pub(crate) fn is_absent(&self) -> bool {
         self.form == Form::Folder && self.bytes <= END_BYTES
     }

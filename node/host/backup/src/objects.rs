@@ -43,7 +43,7 @@ pub struct Object {
     /// Its `managedFields`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub managers: Vec<Value>,
-    /// Whether it is a claim whose data skein kept, be that in the backup or not. `None` in backups of release 2.
+    /// Whether it is a claim whose data skein kept, be that in the backup or not. `None`: not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub had_data: Option<bool>,
     /// The name of the node that had such a claim's data.

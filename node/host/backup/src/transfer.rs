@@ -29,7 +29,7 @@ const RESUME: u8 = 2;
 const READ: u8 = 3;
 /// Answer: the next chunk of a folder's archive; empty at its end.
 const NEXT: u8 = 4;
-/// After that end. Answer: why the archive may not be of one instant; empty if it is. Releases 1 and 2 close the stream.
+/// After that end. Answer: why the archive may not be of one instant; empty if it is.
 const FLAW: u8 = 5;
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -178,7 +178,7 @@ impl Reader {
     pub(crate) async fn flaw(&mut self) -> Option<String> {
         match self.ask(FLAW, 0).await {
             Ok(why) => (!why.is_empty()).then(|| String::from_utf8_lossy(&why).into_owned()),
-            Err(_) => Some("its node did not confirm a pause, and may need an upgrade".to_owned()),
+            Err(error) => Some(format!("its node did not confirm a pause: {error}")),
         }
     }
 

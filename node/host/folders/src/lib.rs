@@ -8,6 +8,7 @@ mod attributes;
 pub mod baseline;
 mod copy;
 mod file_system;
+pub mod legacy;
 mod mounts;
 mod remove;
 mod replace;

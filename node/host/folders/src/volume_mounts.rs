@@ -3,8 +3,6 @@
 //! 1. Not below its data directory, and no link leads from there to a mount. `mv`, `rm -r` or `chown -R` on that directory would go through
 //!    the mount, and so reach every copy.
 //! 2. Pods, and the labels of their containers, still name a mount as `mounts/UID/data`, which [`resolve`] turns into its path.
-//! 3. Up to version 0.4 that was its path in the data directory. Such an *old mount* gets a second one at the new place. It stays until a
-//!    container is next created with the volume, because the engine copies files in and out of a container by its mounts' paths.
 
 use std::fs;
 use std::io;
@@ -45,12 +43,6 @@ pub fn resolve(data_dir: &Path, path: impl AsRef<Path>) -> PathBuf {
 #[must_use]
 pub fn volume_of(path: &str) -> Option<&str> {
     path.strip_prefix(FOLDER)?.strip_prefix('/')?.split('/').next()
-}
-
-/// Where a volume's old mount would be.
-#[must_use]
-pub fn old_mount(data_dir: &Path, id: &str) -> PathBuf {
-    data_dir.join(FOLDER).join(id)
 }
 
 /// Takes a mount point and its disk away, if they are there. Their other mounts, as in containers, go on.

@@ -16,6 +16,7 @@ mod ensure;
 mod fetch;
 mod holders;
 mod install;
+mod legacy;
 mod oci;
 pub mod outdated;
 mod peers;

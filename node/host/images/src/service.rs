@@ -226,7 +226,7 @@ impl Images {
             }
         };
         let saved = tokio::sync::Mutex::new(kept.clone());
-        kept.sources.include(&kept.fetched);
+        crate::legacy::add_fetched_to_sources(&mut kept);
         Arc::new(Images {
             store: Store::open(&config.dir),
             config,

@@ -29,7 +29,7 @@ pub(crate) struct Sources(BTreeMap<Digest, BTreeMap<String, Source>>);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Source {
+pub(crate) struct Source {
     /// The manifests and indexes that lead to the program.
     roots: BTreeSet<Digest>,
     /// Whether all pods of this node may run it, as after a `docker pull`.
@@ -44,14 +44,12 @@ impl Sources {
         }
     }
 
-    /// Adds what an earlier release has noted: by program and repository, what it fetched.
-    pub(crate) fn include(&mut self, fetched: &BTreeMap<Digest, BTreeMap<String, Image>>) {
-        for (repository, image) in fetched.values().flatten().filter(|(_, image)| !image.is_own) {
-            self.add(&image.program, repository, image.root.iter());
-        }
-    }
-
-    fn add<'a>(&mut self, program: &Digest, repository: &str, roots: impl Iterator<Item = &'a Digest>) -> &mut Source {
+    pub(crate) fn add<'a>(
+        &mut self,
+        program: &Digest,
+        repository: &str,
+        roots: impl Iterator<Item = &'a Digest>,
+    ) -> &mut Source {
         let source = self.0.entry(program.clone()).or_default().entry(repository.to_owned()).or_default();
         for root in roots {
             if !source.roots.contains(root) && source.roots.len() >= MAX_ROOTS {

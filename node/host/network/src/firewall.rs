@@ -3,6 +3,7 @@
 //! [`crate::rules`] generates the table, and `iptables` plans the accept rules. This module runs the programs.
 
 mod iptables;
+mod legacy;
 
 use std::io;
 
@@ -39,7 +40,7 @@ impl Firewall {
             None => self.listed().await?,
         };
         let change = table.change_from(&old);
-        // If the change fails, another program has changed the table, or an earlier release wrote it.
+        // If the change fails, the table is not as this daemon would have written it.
         if !change.is_empty()
             && run_script(change).await.is_err()
             && let Err(error) = run_script(table.whole()).await

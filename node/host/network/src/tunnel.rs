@@ -36,7 +36,7 @@ pub struct Mesh {
     pub port: u16,
     /// The other nodes. Any other key is rejected as soon as this is applied.
     pub peers: Vec<Peer>,
-    /// This node's address in the pod network, by which far peers know it. Earlier releases wrote none.
+    /// This node's address in the pod network, by which far peers know it.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,
 }

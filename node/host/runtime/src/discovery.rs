@@ -44,7 +44,7 @@ pub fn address(asked: Option<&str>, data_dir: Option<&Path>) -> String {
 /// The engine for the node in `data_dir`, or for a new one. `None`: none is installed.
 #[must_use]
 pub fn installed(data_dir: Option<&Path>) -> Option<KnownEngine> {
-    // A node without the file has not used one yet, or comes from a release that knew only Docker.
+    // A node without the file has not used one yet, or has used Docker, which comes first.
     let used = data_dir.and_then(|dir| fs::read_to_string(dir.join(FILE)).ok());
     choose(used.as_deref(), KnownEngine::is_installed)
 }

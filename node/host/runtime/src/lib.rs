@@ -16,6 +16,7 @@ mod fitness;
 mod freezer;
 mod gate;
 mod ledger;
+mod legacy;
 mod links;
 pub mod log_files;
 mod logout;

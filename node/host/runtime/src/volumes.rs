@@ -187,7 +187,7 @@ impl VolumeStore {
     pub(super) fn source(&self, uid: &str, mount: &Mount) -> Result<PathBuf, String> {
         let base = match &mount.place {
             VolumeLocation::Host(path) => {
-                self.remove_old_mount(path)?;
+                crate::legacy::remove_old_mount(&self.data, path)?;
                 volume_mounts::resolve(&self.data, path)
             }
             VolumeLocation::Nfs(export) => {
@@ -206,17 +206,6 @@ impl VolumeStore {
         let may_make = !files::is_of_files(&base);
         beneath::find(&base, within(&mount.sub_path)?, may_make, self.remapped_root())
             .map_err(|error| format!("subPath \"{}\" of volume \"{}\": {error}", mount.sub_path, mount.volume))
-    }
-
-    /// Takes away the mount that version 0.4 has left of a replicated volume in the data directory, once the new one is there.
-    fn remove_old_mount(&self, path: &str) -> Result<(), String> {
-        let Some(old) = volume_mounts::volume_of(path).map(|id| volume_mounts::old_mount(&self.data, id)) else {
-            return Ok(());
-        };
-        if old.exists() && volume_mounts::resolve(&self.data, path).exists() {
-            volume_mounts::remove(&old).map_err(|error| format!("{}: {error}", old.display()))?;
-        }
-        Ok(())
     }
 
     /// Mounts `path` of an NFS server for a pod whose engine cannot. Returns the mount point, which goes with the pod's volumes.

@@ -29,6 +29,7 @@ use crate::{files, flusher, fuse, keeper, promise, receiver, worker};
 
 mod damage;
 pub(crate) mod filesystem;
+mod legacy;
 pub(crate) mod mounts;
 mod processes;
 mod recovered;

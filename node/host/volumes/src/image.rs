@@ -81,7 +81,7 @@ impl Host {
 fn leave_other_volumes(scratch: &Path) -> io::Result<()> {
     let data = scratch.ancestors().nth(2).ok_or_else(|| invalid("the replica is in no data directory"))?;
     unmount_all_in(&volume_mounts::resolve(data, volume_mounts::FOLDER))?;
-    unmount_all_in(&data.join(volume_mounts::FOLDER))
+    unmount_all_in(&skein_folders::legacy::old_mounts(data))
 }
 
 fn unmount_all_in(parent: &Path) -> io::Result<()> {

@@ -55,7 +55,7 @@ impl Pull {
                 return Err(Error::Invalid(format!("the request is longer than {PULL_BYTES} bytes")));
             }
         }
-        // Clients of earlier releases may send any body, or none.
+        // The body is optional.
         Ok(serde_json::from_slice(&bytes).unwrap_or_default())
     }
 }

@@ -7,17 +7,19 @@
 //! 3. Traffic within the cluster is accepted first. Rules that were written for one machine's containers must not partition it.
 //! 4. A chain that drops nothing gets no rules.
 
+use super::legacy;
 use crate::plan::{DEVICE, GATEWAY};
 
 const FORWARD: &str = "FORWARD";
-const DOCKER_USER: &str = "DOCKER-USER";
+pub(super) const DOCKER_USER: &str = "DOCKER-USER";
 /// How the chains of Docker and Podman begin.
 const ENGINE_CHAINS: [&str; 3] = ["DOCKER", "CNI-FORWARD", "NETAVARK_"];
 /// The unconditional rules with which firewalls apply their default policy.
 const POLICY_RULES: [&str; 4] = ["-j DROP", "-j REJECT", "-j ufw-after-logging-forward", "-j ufw-reject-forward"];
 /// Rule 1. Our own table drops what comes from outside and is for no published port. The last rule is for a Service's endpoints
 /// that are not in the pod network, such as a pod with `hostNetwork` on another node. Our own table marks those connections.
-const EXTERNAL: [&str; 3] = ["-i sk+ -j ACCEPT", "-o sk+ -j ACCEPT", "-m connmark --mark 0x400000/0x400000 -j ACCEPT"];
+pub(super) const EXTERNAL: [&str; 3] =
+    ["-i sk+ -j ACCEPT", "-o sk+ -j ACCEPT", "-m connmark --mark 0x400000/0x400000 -j ACCEPT"];
 /// Rule 3.
 const INTERNAL: &str = "-i sk+ -o sk+ -j ACCEPT";
 
@@ -53,9 +55,7 @@ pub(super) fn reconcile(listing: &str, peer_port: Option<u16>) -> Vec<String> {
     }
     first.retain(|(chain, rule)| !listing.rules(chain).contains(&rule.as_str()));
     commands.extend(first.into_iter().map(|(chain, rule)| format!("-I {chain} {rule}")));
-    // Earlier releases put these above the owner's rules.
-    let outdated = listing.rules(DOCKER_USER).into_iter().filter(|rule| EXTERNAL.contains(rule));
-    commands.extend(outdated.map(|rule| format!("-D {DOCKER_USER} {rule}")));
+    commands.extend(legacy::delete_misplaced_rules(&listing.rules(DOCKER_USER)));
     commands
 }
 

@@ -1,7 +1,6 @@
 //! Commands that the engine carries out for a container, whose image need not have the programs.
 //!
-//! Each is written as the real program takes it. So policies and the audit log see what is done, and a node of an earlier release,
-//! which knows nothing of this, has the container's own program do the same.
+//! Each is written as the real program takes it. So policies and the audit log see what is done.
 
 use std::io;
 

@@ -1,5 +1,4 @@
-//! What the labels of a Compose service ask of the engine. They are labels and not options, so that a node of an earlier release
-//! runs the service without them.
+//! What the labels of a Compose service ask of the engine.
 //!
 //! 1. No container starts on a folder that a container of Docker's own writes to: two databases would destroy it. The command line
 //!    checks that too, but sees only its own machine, and nothing of a reboot.

@@ -15,6 +15,7 @@ use skein_folders::volume_mounts;
 use skein_model::runtime::{Mount, VolumeLocation};
 
 use super::{DockerEngine, messages};
+use crate::legacy;
 
 /// Its value is a JSON object with the [`FolderId`] of each path.
 pub(super) const LABEL: &str = "skein.dev/folders";
@@ -41,7 +42,7 @@ impl FolderId {
 pub struct Suspect {
     /// Its path as pods are given it: absolute, or from the data directory.
     pub path: String,
-    /// Whether it was seen to be replaced. That alone decides for the containers of releases that gave them no label.
+    /// Whether it was seen to be replaced. That alone decides for containers without the label.
     pub was_replaced: bool,
 }
 
@@ -61,8 +62,7 @@ pub(super) fn label(data_dir: &Path, mounts: &[Mount]) -> String {
 /// Whether a container has another folder than `present` at a suspect's path, which is `full_path` on the host.
 fn has_other(container: &ContainerSummary, suspect: &Suspect, full_path: &Path, present: FolderId) -> bool {
     let Some(label) = container.labels.as_ref().and_then(|labels| labels.get(LABEL)) else {
-        let mut sources = container.mounts.iter().flatten().filter_map(|mount| mount.source.as_deref());
-        return suspect.was_replaced && sources.any(|source| Path::new(source).starts_with(full_path));
+        return suspect.was_replaced && legacy::mounts_directory(container, full_path);
     };
     // A label that a later release has written otherwise proves nothing.
     let folders = serde_json::from_str::<HashMap<String, FolderId>>(label);

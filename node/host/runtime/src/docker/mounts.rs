@@ -74,7 +74,7 @@ impl DockerEngine {
             return Ok(());
         }
         // A container without claims runs on any node, where another id must not pass for an update. Claims' notes of their own
-        // containers have had the id since the fourth release.
+        // containers are stored with the id.
         let id =
             if folders.is_empty() { image::content(docker, source).await } else { image::id(docker, source).await };
         let Some(id) = id else {

@@ -47,7 +47,7 @@ pub(super) struct Mounted {
     pub(super) bytes: u64,
     /// The size to which growing it was last tried.
     tried: u64,
-    /// Whether it had met no error when it was mounted. An earlier release did not look.
+    /// Whether it had met no error when it was mounted. False if that was not recorded.
     #[serde(default)]
     pub(super) was_sound: bool,
 }

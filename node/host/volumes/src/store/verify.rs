@@ -2,7 +2,7 @@
 //!
 //! 1. Sums come from the buffer that is written, never from the disk, which may already have spoilt it.
 //! 2. While an extent is open its sums are in memory, and they are saved with its next stamp. So a flush writes nothing for them. After a
-//!    crash such an extent has none, and neither has one from before the fourth release. It is read unchecked until it is summed from the
+//!    crash such an extent has none, and neither has one that was written before the replica had sums. It is read unchecked until it is summed from the
 //!    disk: at its next write, comparison or scrub.
 //! 3. Summing from the disk must not turn a block that is known to be bad into a good one, so those are remembered in [`Health`].
 //! 4. A block is repaired only with content that matches its sum. So it does not matter where that comes from, and its stamp stays.
