@@ -31,8 +31,8 @@ pub struct Used {
     pub cpu_nanocores: u64,
     /// Bytes.
     pub memory_bytes: u64,
-    /// All processor time so far, in nanoseconds. Earlier releases do not send it.
-    pub cpu_total_ns: Option<u64>,
+    /// All processor time so far, in nanoseconds.
+    pub cpu_total_ns: u64,
 }
 
 /// The usage of a node and its containers, as sent to the requesting peer.
@@ -180,7 +180,7 @@ fn used(before: &Counter, now: &Counter) -> Used {
     Used {
         cpu_nanocores: u64::try_from(cores).unwrap_or(u64::MAX),
         memory_bytes: now.memory_bytes,
-        cpu_total_ns: Some(now.cpu_ns),
+        cpu_total_ns: now.cpu_ns,
     }
 }
 
@@ -257,7 +257,7 @@ mod tests {
         let seen = Instant::now();
         let counter = |cpu_ns, seen| Counter { seen, cpu_ns, memory_bytes: 7 };
         let none = used(&counter(5, seen), &counter(3, seen + SHORTEST));
-        assert_eq!(none, Used { cpu_nanocores: 0, memory_bytes: 7, cpu_total_ns: Some(3) });
+        assert_eq!(none, Used { cpu_nanocores: 0, memory_bytes: 7, cpu_total_ns: 3 });
         assert_eq!(used(&counter(0, seen), &counter(5, seen)).cpu_nanocores, 5_000_000_000);
     }
 }

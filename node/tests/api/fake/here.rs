@@ -100,7 +100,7 @@ impl UsageSource for Busy {
         let used = Used {
             cpu_nanocores: self.cores * 1_000_000_000,
             memory_bytes: self.cores << 20,
-            cpu_total_ns: Some(self.cores * 1_500_000_000),
+            cpu_total_ns: self.cores * 1_500_000_000,
         };
         let mut answer = NodeUsage { at_ms: BORN_MS, window_ms: 15_000, machine: Some(used), containers: Vec::new() };
         for (object, stored) in &self.inner.lock().unwrap().objects {

@@ -152,7 +152,7 @@ fn sum(a: Used, b: Used) -> Used {
     Used {
         cpu_nanocores: a.cpu_nanocores.saturating_add(b.cpu_nanocores),
         memory_bytes: a.memory_bytes.saturating_add(b.memory_bytes),
-        cpu_total_ns: a.cpu_total_ns.zip(b.cpu_total_ns).map(|(a, b)| a.saturating_add(b)),
+        cpu_total_ns: a.cpu_total_ns.saturating_add(b.cpu_total_ns),
     }
 }
 
@@ -166,8 +166,8 @@ fn text(series: &Series) -> String {
     // Writing into memory does not fail.
     for (prefix, rows) in series {
         let _ = writeln!(text, "# TYPE {prefix}_cpu_usage_seconds_total counter");
-        for (labels, ns) in rows.iter().filter_map(|(labels, used)| Some((labels, used.cpu_total_ns?))) {
-            let (seconds, nanos) = (ns / 1_000_000_000, ns % 1_000_000_000);
+        for (labels, used) in rows {
+            let (seconds, nanos) = (used.cpu_total_ns / 1_000_000_000, used.cpu_total_ns % 1_000_000_000);
             let _ = writeln!(text, "{prefix}_cpu_usage_seconds_total{{{labels}}} {seconds}.{nanos:09}");
         }
         let _ = writeln!(text, "# TYPE {prefix}_memory_working_set_bytes gauge");
