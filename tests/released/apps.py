@@ -158,8 +158,9 @@ def check_apps(bench: Bench, release: Path) -> None:
     if "operation" in expected:
         users.check_passwords(bench, FIRST, NODES[FIRST], expected["passwords"])
         conflicts.check_saved_version(bench, FIRST, expected["savedVersion"])
-        invalid.check_objects(bench, FIRST, expected["invalid"])
-        invalid.check_deleted_objects(bench, FIRST, expected["deletedInvalid"])
         projects.check_stored_source(bench, FIRST, expected["storedSource"])
         projects.check_operation_finishes(bench, FIRST, expected["operation"])
         fencing.check_files(bench, SECOND, expected["fencing"])
+    if "invalid" in expected:
+        invalid.check_objects(bench, FIRST, expected["invalid"])
+        invalid.check_deleted_objects(bench, FIRST, expected["deletedInvalid"])

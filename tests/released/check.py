@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What earlier releases stored and offered must go on working: check.py [--stored] SKEIN [RELEASE ...]
+"""What any release stored, and what the last one offered, must go on working: check.py [--stored] SKEIN [RELEASE ...]
 
 Checks the program SKEIN against the named release folders here, or against all. Needs root, kubectl, FUSE, loop devices,
 e2fsprogs and libfaketime. README.md says what is checked. --stored, for a slow machine, checks only stored data, one part at a time.
@@ -19,7 +19,7 @@ import recovery
 import store
 import volumes
 import witness
-from bench import HERE, Bench, failures, isolated
+from bench import HERE, LAST_RELEASE, RELEASES, Bench, failures, isolated
 
 # Each part, and the file that a release has if the part applies to it. The slowest come first.
 PARTS = {
@@ -33,44 +33,41 @@ PARTS = {
     "names": (interface.check_names, "flags.txt"),
 }
 # Every release has these, so a lost file must fail its part instead of skipping it.
-ALWAYS = {"store", "settings", "names"}
+ALWAYS = {"store", "settings"}
 STORED = {"recovery", "witness", "volumes", "apps", "backup", "store"}
 # Parts mostly wait for elections, but too many daemons at once would disturb the tests that run beside this one.
 PARTS_AT_ONCE = 4
 
 
-def group_releases(part: str, releases: list[str]) -> list[tuple[str, ...]]:
-    """The releases that a part applies to. Each group is checked by one process."""
+def releases_of(part: str, releases: list[str]) -> list[str]:
+    """The releases that a part applies to."""
     file = PARTS[part][1]
     if part == "names":
-        # The help texts and the source are read once for all releases.
-        return [tuple(releases)]
+        return [name for name in releases if name == LAST_RELEASE.name]
     if part == "settings":
         # This part reads no other file, so it would only repeat itself for a release that added no setting.
-        return list({(HERE / name / file).read_text(): (name,) for name in releases}.values())
-    return [(name,) for name in releases if part in ALWAYS or (HERE / name / file).exists()]
+        return list({(HERE / name / file).read_text(): name for name in releases}.values())
+    return [name for name in releases if part in ALWAYS or (HERE / name / file).exists()]
 
 
-def run_part(skein: Path, releases: tuple[str, ...], part: str) -> tuple[bool, str]:
+def run_part(skein: Path, release: str, part: str) -> tuple[bool, str]:
     """Runs one part in namespaces of its own. Returns whether it passed, and its report."""
     with tempfile.TemporaryDirectory(prefix="released-") as work:
-        command = isolated(sys.executable, HERE / "check.py", "--part", part, skein, work, *releases)
+        command = isolated(sys.executable, HERE / "check.py", "--part", part, skein, work, release)
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     return done.returncode == 0, done.stdout
 
 
 def main(skein: Path, asked: list[str], only_stored: bool = False) -> int | str:
-    known = {path.parent.name for path in HERE.glob("*/kinds.txt")}
-    if unknown := set(asked) - known:
-        return f"no such release: {' '.join(sorted(unknown))}; there are: {' '.join(sorted(known))}"
-    releases = sorted(set(asked or known))
-    jobs = [(group, part) for part in PARTS if part in STORED or not only_stored for group in group_releases(part, releases)]
+    if unknown := set(asked) - set(RELEASES):
+        return f"no such release: {' '.join(sorted(unknown))}; there are: {' '.join(RELEASES)}"
+    releases = sorted(set(asked or RELEASES))
+    jobs = [(release, part) for part in PARTS if part in STORED or not only_stored for release in releases_of(part, releases)]
     failed = []
     with ThreadPoolExecutor(1 if only_stored else PARTS_AT_ONCE) as pool:
         results = {job: pool.submit(run_part, skein, *job) for job in jobs}
-        for group, part in sorted(jobs):
-            passed, report = results[group, part].result()
-            release = ", ".join(group)
+        for release, part in sorted(jobs):
+            passed, report = results[release, part].result()
             print(f"== {release}: {part}\n{report}", end="", flush=True)
             if not passed:
                 failed.append(f"{release}: {part}")
@@ -80,10 +77,8 @@ def main(skein: Path, asked: list[str], only_stored: bool = False) -> int | str:
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["--part", part, skein, work, *releases]:
-            bench = Bench(Path(skein), Path(work))
-            for release in releases:
-                PARTS[part][0](bench, HERE / release)
+        case ["--part", part, skein, work, release]:
+            PARTS[part][0](Bench(Path(skein), Path(work)), HERE / release)
             sys.exit(1 if failures else 0)
         case ["--stored", skein, *asked]:
             sys.exit(main(Path(skein).resolve(), asked, only_stored=True))

@@ -6,7 +6,6 @@ The functions that end in `_now` ask the program under test. Their lines have th
 import json
 import re
 import socket
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +29,6 @@ def lost_words(before: list[str], now: list[str]) -> list[str]:
     return lost
 
 
-@cache
 def flags_now(bench: Bench, verb: tuple[str, ...] = ()) -> list[str]:
     """Only the column of flags counts, because descriptions mention flags too."""
     shown = bench.run(bench.skein, *verb, "--help").stdout
@@ -41,7 +39,6 @@ def flags_now(bench: Bench, verb: tuple[str, ...] = ()) -> list[str]:
     return [" ".join(["/".join(verb) or "-", *flags])] + [line for word in verbs for line in flags_now(bench, (*verb, word))]
 
 
-@cache
 def quoted_in_source() -> set[str]:
     """Every quoted word in the program's source, wherever its file lies."""
     found: set[str] = set()
@@ -56,9 +53,8 @@ def quoted_in_source() -> set[str]:
 
 def check_names(bench: Bench, release: Path) -> None:
     check_none("every verb and flag is there", lost_words(lines(release / "flags.txt"), flags_now(bench)))
-    if (release / "aliases.txt").exists():
-        refused = [line for line in lines(release / "aliases.txt") if bench.run(bench.skein, *line.split(), "--help").returncode != 0]
-        check_none("every alias is there", refused)
+    refused = [line for line in lines(release / "aliases.txt") if bench.run(bench.skein, *line.split(), "--help").returncode != 0]
+    check_none("every alias is there", refused)
     # Reasons show only when something goes wrong, so they cannot be asked for.
     quoted = quoted_in_source()
     for file, what in (("events.txt", "every reason of events"), ("reasons.txt", "every reason that metrics count")):
@@ -132,11 +128,8 @@ def check_api(bench: Bench, release: Path) -> None:
     shown = set(metrics_now(bench))
     check_none("every metric is there, with its type and labels", [line for line in lines(release / "metrics.txt") if line not in shown])
     check_routes(bench, release)
-    # These two were not recorded for the first release.
-    if (release / "verbs.txt").exists():
-        check_none("every resource and subresource has its verbs", lost_words(lines(release / "verbs.txt"), verbs_now(bench)))
-    if (release / "socket.txt").exists():
-        check_socket(bench, release)
+    check_none("every resource and subresource has its verbs", lost_words(lines(release / "verbs.txt"), verbs_now(bench)))
+    check_socket(bench, release)
 
 
 def settings_of(bench: Bench, release: Path, node: str, number: int, opener: str) -> dict[str, str]:

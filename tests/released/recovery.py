@@ -14,10 +14,22 @@ import apps
 import interface
 import projects
 import volumes
-from bench import Bench, check, check_none, lines, poll
+from bench import LAST_RELEASE, Bench, check, check_none, lines, poll
 
 # The home of the projects, which has their folders and snapshots.
 HOME = "h2/skein"
+# The requests of requests.txt that read stored data: the trash, the history, the image index, Compose records, volumes and voters.
+# They also run on the data of earlier releases.
+READS_STORED_DATA = (
+    "GET /skein/v1/trash",
+    "GET /skein/v1/volumes",
+    "GET /skein/v1/sole-claims",
+    "GET /v2/_skein/images",
+    "POST /skein/v1/undo",
+    "POST /skein/v1/convert",
+    "POST /skein/v1/page/project",
+    "POST /skein/v1/votes",
+)
 
 
 def damage(bench: Bench, volume: dict[str, Any]) -> None:
@@ -94,5 +106,6 @@ def check_recovery(bench: Bench, release: Path) -> None:
         projects.check_virtual_ip(bench, HOME, expected["virtualIP"])
         projects.check_project_snapshot(bench, HOME, expected["projectSnapshot"])
     check_migration(bench, expected["migration"])
-    for line in lines(release / "requests.txt"):
-        check_request(bench, line.replace("OPERATION", recorded["trash"]["operation"]))
+    for line in lines(LAST_RELEASE / "requests.txt"):
+        if release == LAST_RELEASE or line.startswith(READS_STORED_DATA):
+            check_request(bench, line.replace("OPERATION", recorded["trash"]["operation"]))

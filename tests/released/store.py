@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import interface
-from bench import Bench, check, check_none, lines, poll
+from bench import LAST_RELEASE, Bench, check, check_none, lines, poll
 
 Objects = dict[str, Any]
 # What names and describes an object. The rest of its metadata changes by itself.
@@ -73,4 +73,5 @@ def check_store(bench: Bench, release: Path) -> None:
     if check("it takes writes", created.returncode == 0, created.stderr):
         check("writes reach the other node", bool(poll(lambda: bench.get("n2", "/api/v1/namespaces/shop/configmaps/after"))))
     # Here, to spare starting another cluster.
-    interface.check_api(bench, release)
+    if release == LAST_RELEASE:
+        interface.check_api(bench, release)

@@ -91,6 +91,14 @@ def start_cluster(bench: Bench) -> bool:
     return started and check("the nodes find each other", all(map(bench.has_majority, NODES)))
 
 
+def check_checksums(bench: Bench, copies: list[Path]) -> None:
+    """The replicas of 0.2 and 0.3 have no checksums, and must get them."""
+    lacking = poll(lambda: [str(copy) for copy in copies if not (copy / "sums").exists()], lambda lacking: not lacking)
+    check_none("every replica has checksums", lacking)
+    result = bench.cli("2/skein", "volume", "check", "default/on-copies")
+    check("skein volume check finds no damage", result.returncode == 0 and "None failed" in result.stdout, result.stdout + result.stderr)
+
+
 def check_volumes(bench: Bench, release: Path) -> None:
     """Files that merely lie on the disk prove nothing, so skein must read them: into a new backup, which is then restored."""
     bench.unpack(release / "volumes.tar.gz")
@@ -112,6 +120,7 @@ def check_volumes(bench: Bench, release: Path) -> None:
     check("no copy is set aside or added", now == copies, " ".join(str(path.relative_to(bench.work)) for path in now))
     if check_replicated(bench, "2/skein"):
         check_files("the files on the nodes are as they were", expected, [line for node in NODES for line in files_of(bench, node)])
+        check_checksums(bench, copies)
     bench.kill(*NODES)
     if restore(bench, repository, passphrase):
         check_files(f"the {len(expected)} files that skein read are as they were", expected, files_of(bench, RESTORED))
