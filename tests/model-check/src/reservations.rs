@@ -27,28 +27,13 @@ pub(super) enum Weaker {
     KeepsToken,
     /// A release ends a reservation, whoever has it.
     ReleasesAny,
-    /// An upgraded node takes any two at once.
-    SwitchesAtOnce,
-    /// An upgraded node asks only the first, until it learns of the switch.
-    SwitchesLate,
-}
-
-/// What a create's node runs, and knows of the others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Release {
-    /// It asks only the first coordinator.
-    Earlier,
-    /// It needs the first and another.
-    Upgraded,
-    /// It knows that all are upgraded, and takes any two.
-    Switched,
 }
 
 /// The model's scope, and the weaker rule if there is one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reservations {
-    /// One for each create.
-    pub(super) releases: &'static [Release],
+    /// At most [`MAX_CREATES`].
+    pub(super) creates: usize,
     /// Whether any one coordinator may fall silent for good, at any time.
     pub(super) loses_one: bool,
     pub(super) weaker: Option<Weaker>,
@@ -83,7 +68,6 @@ struct Link {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Create {
-    release: Release,
     links: [Link; COORDINATORS],
     has_won: bool,
 }
@@ -154,33 +138,18 @@ impl Reservations {
         self.weaker == Some(weaker)
     }
 
-    /// The release whose rule a create follows.
-    fn rule_of(&self, create: &Create) -> Release {
-        match create.release {
-            Release::Upgraded if self.is(Weaker::SwitchesAtOnce) => Release::Switched,
-            Release::Upgraded if self.is(Weaker::SwitchesLate) => Release::Earlier,
-            release => release,
-        }
-    }
-
     fn may_ask(&self, create: &Create, at: usize) -> bool {
-        match self.rule_of(create) {
-            _ if self.is(Weaker::NoThird) && at == 2 => false,
-            Release::Earlier => at == 0,
-            Release::Upgraded => at == 0 || create.has(0),
-            Release::Switched => create.refusal().is_none_or(|refusal| at <= refusal),
+        if self.is(Weaker::NoThird) && at == 2 {
+            return false;
         }
+        create.refusal().is_none_or(|refusal| at <= refusal)
     }
 
     /// What a create does when its answers have changed: it wins, yields or waits.
     fn react(&self, create: &mut Create) {
         let count = (0..COORDINATORS).filter(|at| create.has(*at)).count();
-        create.has_won = match self.rule_of(create) {
-            Release::Earlier => create.has(0),
-            Release::Upgraded => create.has(0) && count >= 2,
-            Release::Switched => count >= if self.is(Weaker::OneIsEnough) { 1 } else { 2 },
-        };
-        let may_yield = !create.has_won && self.rule_of(create) == Release::Switched && !self.is(Weaker::NobodyYields);
+        create.has_won = count >= if self.is(Weaker::OneIsEnough) { 1 } else { 2 };
+        let may_yield = !create.has_won && !self.is(Weaker::NobodyYields);
         let Some(refusal) = create.refusal().filter(|_| may_yield) else { return };
         let is_open = |link: &Link| matches!(link.frame, Some(Frame::Request | Frame::Answer(_)));
         if !create.links[refusal + 1..].iter().any(|link| is_open(link) || link.heard == Some(Answer::Reserved)) {
@@ -253,8 +222,8 @@ impl Model for Reservations {
     type Step = Step;
 
     fn starts(&self) -> Vec<State> {
-        let create = |release: &Release| Create { release: *release, links: Default::default(), has_won: false };
-        vec![State { creates: std::array::from_fn(|number| self.releases.get(number).map(create)), silent: None }]
+        let create = Create { links: Default::default(), has_won: false };
+        vec![State { creates: std::array::from_fn(|number| (number < self.creates).then_some(create)), silent: None }]
     }
 
     fn steps(&self, state: &State, into: &mut Vec<(Step, State)>) {
@@ -287,7 +256,7 @@ impl Model for Reservations {
     }
 
     fn canonical(&self, mut state: State) -> State {
-        state.creates[..self.releases.len()].sort_unstable();
+        state.creates[..self.creates].sort_unstable();
         state
     }
 }

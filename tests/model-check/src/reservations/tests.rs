@@ -2,13 +2,10 @@
 
 use super::super::checker::search;
 use super::super::page::{assert_sound, assert_weaker};
-use super::Release::{Earlier, Switched, Upgraded};
 use super::*;
 
-const TWO: Reservations = Reservations { releases: &[Switched; 2], loses_one: true, weaker: None };
-const THREE: Reservations = Reservations { releases: &[Switched; 3], loses_one: false, weaker: None };
-const UPGRADING: Reservations = Reservations { releases: &[Earlier, Upgraded, Upgraded], ..THREE };
-const SWITCHING: Reservations = Reservations { releases: &[Upgraded, Switched, Switched], ..THREE };
+const TWO: Reservations = Reservations { creates: 2, loses_one: true, weaker: None };
+const THREE: Reservations = Reservations { creates: 3, loses_one: false, weaker: None };
 
 #[test]
 fn two_creates_while_a_coordinator_falls_silent() {
@@ -19,16 +16,6 @@ fn two_creates_while_a_coordinator_falls_silent() {
 #[ignore = "takes half a minute"]
 fn three_creates() {
     assert_sound("3 creates", &search(&THREE));
-}
-
-#[test]
-fn three_creates_during_an_upgrade() {
-    assert_sound("3 creates, 1 by an earlier release, 2 by upgraded nodes", &search(&UPGRADING));
-}
-
-#[test]
-fn three_creates_during_the_switch() {
-    assert_sound("3 creates, 1 by a node that does not know of the switch", &search(&SWITCHING));
 }
 
 fn assert_needed(rule: &str, weaker: Weaker, model: Reservations) {
@@ -63,14 +50,4 @@ fn a_create_that_yields_takes_a_new_token() {
 #[test]
 fn a_release_names_its_create() {
     assert_needed("a release ends any create's reservation", Weaker::ReleasesAny, TWO);
-}
-
-#[test]
-fn the_first_is_needed_beside_an_earlier_release() {
-    assert_needed("an upgraded node takes any two at once", Weaker::SwitchesAtOnce, UPGRADING);
-}
-
-#[test]
-fn a_pair_is_needed_before_the_switch() {
-    assert_needed("an upgraded node asks only the first until the switch", Weaker::SwitchesLate, SWITCHING);
 }
