@@ -14,8 +14,6 @@ ROWS: dict[str, Row] = {}
 LASTING = {"default-class", "one-family"}
 # How the Warning goes on after its field, when skein accepts what Kubernetes refuses.
 LENIENT = re.compile(r'299 - "(\S+): Kubernetes refuses this')
-# The fields that Kubernetes reports under names which no object has.
-MISNAMED = {"spec.attachedRequired": "spec.attachRequired", "nodeAffinity": "spec.nodeAffinity"}
 # What skein fills in before it notes a write's fields, and Kubernetes after.
 FILLED_IN = re.compile(r"spec\.(clusterIPs?|ipFamilies|ipFamilyPolicy|ports.*nodePort|preemptionPolicy|priority|tolerations|finalizers)"
                        r"|metadata\.labels\..*(job-name|controller-uid|metadata\.name)")
@@ -118,11 +116,15 @@ def wrong_type(one: Difference) -> object:
 
 @row
 def lenient(one: Difference) -> object:
-    """Only with a Warning about a field that Kubernetes has named."""
+    """An update that omits a claim's class, or applies an equal quantity in another spelling. Each needs a Warning about its field."""
     real, other = one.replies
-    named = [MISNAMED.get(name, name).lstrip(".") for name in comparable(real)["fields"]] if real.code >= 400 else []
-    warned = [found[1] for found in map(LENIENT.match, other.warnings) if found]
-    return one.path == "code" and other.code < 300 and any(a.startswith(b) or b.startswith(a) for a in named for b in warned)
+    if one.path != "code" or one.request.method not in ("PUT", "PATCH") or other.code >= 300:
+        return False
+    warned = {found[1] for found in map(LENIENT.match, other.warnings) if found}
+    if real.code == 422:
+        return one.kind.name == "PersistentVolumeClaim" and "spec is immutable" in said(one, 0) and "spec.storageClassName" in warned
+    conflicts = [name.lstrip(".") for name in comparable(real)["fields"]] if "Apply failed" in said(one, 0) else []
+    return any(a.startswith(b) or b.startswith(a) for a in conflicts for b in warned)
 
 
 @row
