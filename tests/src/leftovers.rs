@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, Once};
+use std::sync::Once;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use crate::engine;
 use crate::failure::{Failure, Outcome, ensure};
@@ -41,7 +42,7 @@ pub fn make_directory() -> std::io::Result<PathBuf> {
     let _sweeps = lock_sweeps()?;
     sweep_abandoned();
     WATCH_SIGNALS.call_once(watch_signals);
-    let mut labs = lock();
+    let mut labs = LABS.lock();
     let mut number = 0;
     let directory = loop {
         let directory = std::env::temp_dir().join(format!("{PREFIX}{}-{number}", std::process::id()));
@@ -77,7 +78,7 @@ pub fn claim(directory: &Path) -> Outcome<()> {
     ensure(left.is_empty(), || format!("there is something already: {}", left.join("; ")))?;
     std::fs::create_dir_all(directory).map_err(|e| Failure::new(format!("{}: {e}", directory.display())))?;
     std::fs::write(directory.join(CLAIM), "")?;
-    lock().insert(directory.to_owned());
+    LABS.lock().insert(directory.to_owned());
     Ok(())
 }
 
@@ -88,7 +89,7 @@ pub fn is_claimed(directory: &Path) -> bool {
 
 /// From now on the lab in `directory` stays when this process ends.
 pub fn release(directory: &Path) {
-    lock().remove(directory);
+    LABS.lock().remove(directory);
 }
 
 /// The name of a namespace of the lab in `directory`.
@@ -119,7 +120,7 @@ pub fn remove(directory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(directory) {
         say(&format!("lab: cannot remove {}: {error}", directory.display()));
     }
-    lock().remove(directory);
+    LABS.lock().remove(directory);
 }
 
 /// Short descriptions of the leftovers of the lab in `directory`.
@@ -238,7 +239,7 @@ fn watch_signals() {
         let Ok(runtime) = runtime else { return };
         runtime.block_on(wait_for_signal());
         say("lab: interrupted; taking the labs away");
-        let labs: Vec<PathBuf> = lock().iter().cloned().collect();
+        let labs: Vec<PathBuf> = LABS.lock().iter().cloned().collect();
         labs.iter().for_each(|directory| remove(directory));
         std::process::exit(130);
     });
@@ -290,10 +291,9 @@ fn mount_folders(directory: &Path) -> Vec<PathBuf> {
     volume_folders(directory).into_iter().map(beside).filter(|folder| folder.exists()).collect()
 }
 
-/// The mounts of a host's replicated volumes, also where version 0.4 has them.
+/// The mounts of a host's replicated volumes.
 pub fn volume_mounts(host_directory: &Path) -> Vec<PathBuf> {
-    let folders = mount_folders(host_directory).into_iter().chain([host_directory.join("skein/mounts")]);
-    folders.flat_map(|folder| mounts_below(&folder)).collect()
+    mount_folders(host_directory).iter().flat_map(|folder| mounts_below(folder)).collect()
 }
 
 /// Takes the [`volume_folders`] and their mounts away, as a machine's restart would.
@@ -324,8 +324,4 @@ pub fn unmount_below(directory: &Path) {
             say(&format!("lab: {failure}"));
         }
     }
-}
-
-fn lock() -> std::sync::MutexGuard<'static, BTreeSet<PathBuf>> {
-    LABS.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::api::{Api, MERGE_PATCH};
@@ -94,7 +94,7 @@ pub fn write_until(stop: &AtomicBool, peers: &[(usize, Api)], rate: u32, namespa
             scope.spawn(move || write_at(stop, (*peer, api), rate, namespace, begun, account));
         }
     });
-    account.into_inner().unwrap_or_else(PoisonError::into_inner)
+    account.into_inner()
 }
 
 /// The ConfigMap that a peer's patches go to.
@@ -126,7 +126,7 @@ fn write_at(
             scope.spawn(move || {
                 let sent = begun.elapsed();
                 let outcome = write.send(api, idle);
-                let mut account = account.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut account = account.lock();
                 write.enter(&mut account, outcome, sent);
             });
             number += 1;
@@ -181,7 +181,7 @@ impl Write {
     /// Sends it once. Returns how long the answer took and whether it carried a Warning, or what went wrong.
     fn send(&self, api: &Api, idle: &Mutex<Vec<Connection>>) -> Result<(Duration, bool), String> {
         let begun = Instant::now();
-        let open = idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let open = idle.lock().pop();
         let mut connection = match open {
             Some(connection) => connection,
             None => api.connect(self.within).map_err(|e| format!("connecting: {e}"))?,
@@ -192,7 +192,7 @@ impl Write {
             .call_on(&mut connection, (self.method, &self.path), (self.content_type, body.as_bytes()), left)
             .map_err(|e| e.to_string())?;
         if connection.is_reusable() {
-            idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+            idle.lock().push(connection);
         }
         if !(200..300).contains(&answer.status) {
             return Err(format!("{}: {}", answer.status, answer.text()));

@@ -3,8 +3,9 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::failure::{Failure, Outcome, ensure};
 use crate::http::{Connection, Request};
@@ -94,14 +95,14 @@ fn observe(clients: &[Client], within: Duration, work: impl FnOnce() -> Outcome<
         (begun, done)
     });
     done?;
-    Ok((account.into_inner().unwrap_or_else(PoisonError::into_inner), begun))
+    Ok((account.into_inner(), begun))
 }
 
 /// Waits until no request has failed for a while, but hardly longer than until then.
 fn until_calm(account: &Mutex<Account>, then: Instant) {
     let since = Instant::now();
     while Instant::now() < then + QUIET {
-        let last = account.lock().unwrap_or_else(PoisonError::into_inner).failed.iter().map(|(at, _)| *at).max();
+        let last = account.lock().failed.iter().map(|(at, _)| *at).max();
         if last.map_or(since, |last| last.max(since)).elapsed() >= QUIET {
             return;
         }
@@ -130,7 +131,7 @@ fn ask_until(stop: &AtomicBool, client: &Client, account: &Mutex<Account>) {
             scope.spawn(|| {
                 let sent = Instant::now();
                 let outcome = ask(client, "/");
-                let mut account = account.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut account = account.lock();
                 account.sent += 1;
                 account.failed.extend(outcome.err().map(|why| (sent, format!("{}: {why}", client.to))));
             });

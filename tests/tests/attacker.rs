@@ -3,11 +3,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
+use parking_lot::Mutex;
 use skein_crdt_state::ClusterId;
 use skein_gossip::{Keypair, NodeId};
 use skein_tests::api::Api;
@@ -167,7 +167,7 @@ impl Story {
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
                     if let Err(failure) = attack() {
-                        *failed.lock().unwrap() = Some(failure);
+                        *failed.lock() = Some(failure);
                         return;
                     }
                     // Attacker and attacked share the processors of one machine.
@@ -180,7 +180,7 @@ impl Story {
             stop.store(true, Ordering::Relaxed);
             measured
         })?;
-        if let Some(failure) = failed.into_inner().unwrap_or_default() {
+        if let Some(failure) = failed.into_inner() {
             return Err(failure.while_doing("the attack itself"));
         }
         let summary = format!("p99 {quiet:.1} ms before, {attacked:.1} ms during the attack");
@@ -393,12 +393,12 @@ fn random_bytes(story: &mut Story) -> Outcome<String> {
     let mdns = std::net::SocketAddr::new(host.address(), 5353);
     let seed = Mutex::new(story.seed);
     let tcp = |to| {
-        let closed = attacker::noise_on_tcp(&from, to, 5, &mut seed.lock().unwrap())?;
+        let closed = attacker::noise_on_tcp(&from, to, 5, &mut seed.lock())?;
         ensure(closed == 5, || format!("{to} closed only {closed} of 5"))
     };
     let a = story.attack(1, (PEERS, "handshake", &address), || tcp(peers))?;
     let b = story.attack(1, ("skein_api_refusals_total", "tls-handshake", &address), || tcp(api))?;
-    let noise = || attacker::noise_on_mdns(&from, mdns, 200, &mut seed.lock().unwrap());
+    let noise = || attacker::noise_on_mdns(&from, mdns, 200, &mut seed.lock());
     let c = story.undisturbed(&noise)?;
     Ok(format!("{a}; {b}; {c}"))
 }
@@ -411,16 +411,16 @@ fn half_open(story: &mut Story) -> Outcome<String> {
     let held = Mutex::new(Vec::new());
     let open = || {
         // All of them at first, and then as many again as were closed by the other side.
-        let count = if held.lock().unwrap().is_empty() { HALF_OPEN } else { 100 };
+        let count = if held.lock().is_empty() { HALF_OPEN } else { 100 };
         let (a, b) = std::thread::scope(|scope| {
             let a = scope.spawn(|| attacker::half_open(&from, peers, count, PATIENCE));
             let b = scope.spawn(|| attacker::half_open(&from, api, count, PATIENCE));
             (a.join().unwrap(), b.join().unwrap())
         });
         let (a, b) = (a?, b?);
-        let mut opened = opened.lock().unwrap();
+        let mut opened = opened.lock();
         *opened = (opened.0 + a.len(), opened.1 + b.len());
-        let mut held = held.lock().unwrap();
+        let mut held = held.lock();
         held.extend(a.into_iter().chain(b));
         let surplus = held.len().saturating_sub(2 * HALF_OPEN);
         held.drain(..surplus);
@@ -429,7 +429,7 @@ fn half_open(story: &mut Story) -> Outcome<String> {
     let summary = story.attack(1, (PEERS, "handshakes-of-address", &address), open)?;
     let of_api = story.counted(1, "skein_api_refusals_total", "guests-of-address");
     ensure(of_api >= 1.0, || "the API's port counts none of them".to_owned())?;
-    let (a, b) = *opened.lock().unwrap();
+    let (a, b) = *opened.lock();
     ensure(a >= HALF_OPEN && b >= HALF_OPEN, || format!("only {a} and {b} could be opened"))?;
     Ok(format!("{a} and {b} opened, {of_api} closed by the API; {summary}"))
 }

@@ -2,10 +2,10 @@
 //! has one holder, whatever is cut.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skein_tests::api::Api;
 use skein_tests::cluster::Cluster;
@@ -162,7 +162,7 @@ fn candidate(api: &Api, name: &str, done: &AtomicBool, record: &Mutex<Record>) -
         lease["spec"]["leaseTransitions"] = json!(transitions);
         lease["spec"]["renewTime"] = json!(format!("2026-01-01T00:00:00.{:06}Z", turn % 1_000_000));
         let (status, answer) = send(api, method, at, &lease)?;
-        let mut record = record.lock().map_err(|_| Failure::new("a candidate panicked"))?;
+        let mut record = record.lock();
         match status {
             200 | 201 => {
                 let now = Instant::now();
@@ -208,7 +208,7 @@ fn competed(cluster: &mut Cluster) -> Outcome<String> {
         candidates.into_iter().try_for_each(|candidate| candidate.join().unwrap_or_else(panicked))?;
         acted
     })?;
-    let record = record.into_inner().map_err(|_| Failure::new("a candidate panicked"))?;
+    let record = record.into_inner();
     let turns = record.turns.len();
     ensure(turns > 20, || format!("there were {turns} turns"))?;
     // Each transition saw the previous one, so only unacknowledged ones can be missing.

@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::check::History;
 use super::entry::Line;
@@ -52,7 +53,7 @@ impl Record {
 
     /// Adds a line.
     pub fn add(&self, line: Line) {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         let text = serde_json::to_string(&line).map_err(|error| error.to_string());
         let done = text.and_then(|text| writeln!(written.file, "{text}").map_err(|error| error.to_string()));
         // Reported at the end: a client cannot do anything about it.
@@ -65,7 +66,7 @@ impl Record {
     /// # Errors
     /// When a line could not be written.
     pub fn finish(self) -> Outcome<History> {
-        let written = self.written.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let written = self.written.into_inner();
         if let Some(why) = written.failed {
             return Err(Failure::new(format!("the history could not be written: {why}")));
         }

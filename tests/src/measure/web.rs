@@ -3,8 +3,9 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::duel::Endpoint;
 use crate::failure::Outcome;
@@ -39,7 +40,7 @@ pub fn load(lab: &Lab, endpoints: impl Fn() -> Outcome<Vec<Endpoint>> + Sync, st
         let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(|| client(lab, &known, &next, stop))).collect();
         while !stop.load(Ordering::Relaxed) {
             if let Ok(now) = endpoints() {
-                *known.lock().unwrap_or_else(PoisonError::into_inner) = now;
+                *known.lock() = now;
             }
             std::thread::sleep(ASK_EVERY);
         }
@@ -60,7 +61,7 @@ fn client(lab: &Lab, known: &Mutex<Vec<Endpoint>>, next: &AtomicUsize, stop: &At
         due += REQUEST_EVERY;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let chosen = {
-            let known = known.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = known.lock();
             let number = next.fetch_add(1, Ordering::Relaxed);
             if known.is_empty() { None } else { Some(known[number % known.len()].clone()) }
         };

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skein_tests::copies::has_condition;
 use skein_tests::failure::{Failure, Outcome};
+use skein_values::json::text;
 
 use super::Story;
 use super::apps::{APPS, App};
@@ -60,10 +61,6 @@ struct List<T> {
     items: Vec<T>,
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
 fn is_ending(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
@@ -90,12 +87,12 @@ impl Story {
             let object = all.iter().find(is_its)?;
             let namespace = namespaces.iter().find(|namespace| namespace["metadata"]["name"] == app.namespace());
             let claim = Claim {
-                uid: text(&object["metadata"]["uid"]),
+                uid: text(&object["metadata"]["uid"]).to_owned(),
                 is_ending: is_ending(object) || namespace.is_none_or(is_ending),
                 is_lost: object["status"]["phase"] == "Lost",
                 has_copies: object["spec"]["storageClassName"] == "copies",
                 is_replicated: has_condition(object, "Replicated"),
-                volume: text(&object["spec"]["volumeName"]),
+                volume: text(&object["spec"]["volumeName"]).to_owned(),
             };
             Some((app, claim))
         };
@@ -105,8 +102,8 @@ impl Story {
     pub(super) fn pods(&self, app: App) -> Outcome<Vec<Pod>> {
         let all = self.list(&format!("/api/v1/namespaces/{}/pods", app.namespace()))?;
         let pod = |object: &Value| Pod {
-            name: text(&object["metadata"]["name"]),
-            node: text(&object["spec"]["nodeName"]),
+            name: text(&object["metadata"]["name"]).to_owned(),
+            node: text(&object["spec"]["nodeName"]).to_owned(),
             is_ending: is_ending(object),
             is_running: has_condition(object, "Ready"),
         };
@@ -131,7 +128,7 @@ impl Story {
             .list("/api/v1/persistentvolumes")?
             .iter()
             .filter(is_its)
-            .map(|volume| text(&volume["metadata"]["name"]))
+            .map(|volume| text(&volume["metadata"]["name"]).to_owned())
             .collect())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt as _;
@@ -16,6 +16,7 @@ use kube::runtime::wait::{await_condition, conditions};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::runtime::{WatchStreamExt as _, reflector};
 use kube::{Api, Client, ResourceExt as _};
+use parking_lot::Mutex;
 use serde_json::json;
 use skein_tests::cluster::Cluster;
 use skein_tests::failure::{Failure, Outcome, ensure};
@@ -106,7 +107,7 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
             loop {
                 // After an error the watcher goes on by itself.
                 match events.try_next().await {
-                    Ok(Some(Event::Init)) => *counted.lock().unwrap_or_else(PoisonError::into_inner) += 1,
+                    Ok(Some(Event::Init)) => *counted.lock() += 1,
                     Ok(None) => break,
                     Ok(Some(_)) | Err(_) => {}
                 }
@@ -134,7 +135,7 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
         make("after").await?;
         holds(&["after", "between", "watched"]).await?;
         following.abort();
-        let lists = *lists.lock().unwrap_or_else(PoisonError::into_inner);
+        let lists = *lists.lock();
         Ok(format!("true again {:.1} s after the way was changed, {lists} lists in all", took.as_secs_f64()))
     });
     cluster.start_again(2)?;
@@ -159,7 +160,7 @@ async fn stand(leases: Api<Lease>, who: &'static str, reigns: Reigns) {
         let asked = Instant::now();
         if let Ok(true) = try_to_lead(&leases, who, &mut seen).await {
             let reign = Reign { who, from: Instant::now(), until: asked + LEADS };
-            reigns.lock().unwrap_or_else(PoisonError::into_inner).push(reign);
+            reigns.lock().push(reign);
         }
         tokio::time::sleep(RENEWED_EVERY).await;
     }
@@ -198,7 +199,7 @@ pub(super) fn elected(cluster: &mut Cluster) -> Outcome<String> {
     let programs = Programs::on(cluster);
     programs.run(async || {
         let reigns = Reigns::default();
-        let all = || reigns.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let all = || reigns.lock().clone();
         let leads = async |who: &str| {
             eventually(&format!("{who} as the leader"), async || {
                 let last = all().into_iter().rev().find(|reign| reign.who == who);

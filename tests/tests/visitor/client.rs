@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use skein_tests::cluster::Cluster;
 use skein_tests::failure::{Outcome, ensure};
 use skein_tests::http::{Connection, Request};
@@ -114,13 +115,13 @@ impl Visitor {
     }
 
     pub(super) fn since(&self, since: Instant) -> Vec<Visit> {
-        let all = self.visits.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.visits.lock();
         all[all.partition_point(|visit| visit.begun < since)..].to_vec()
     }
 
     /// The commits that were acknowledged, and that the database does not have.
     pub(super) fn lost_commits(&self) -> Outcome<Vec<u64>> {
-        let all = self.visits.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let all = self.visits.lock().clone();
         let rows = get(&self.netns, Target::Commit.socket(), "/rows")?;
         let rows: std::collections::BTreeSet<&str> = rows.split(['\n', '\0']).collect();
         let commits = all.iter().filter(|visit| visit.target == Target::Commit && visit.has_succeeded());
@@ -132,20 +133,14 @@ fn keep_visiting(netns: &Netns, targets: &[Target], visits: &Weak<Mutex<Vec<Visi
     for (index, &target) in targets.iter().cycle().enumerate() {
         let Some(all) = visits.upgrade() else { return };
         let number = index as u64;
-        all.lock().unwrap_or_else(PoisonError::into_inner).push(Visit {
-            target,
-            begun: Instant::now(),
-            took: Duration::ZERO,
-            number,
-            outcome: None,
-        });
+        all.lock().push(Visit { target, begun: Instant::now(), took: Duration::ZERO, number, outcome: None });
         drop(all);
         let netns = netns.clone();
         let visits = visits.clone();
         std::thread::spawn(move || {
             let outcome = target.request(&netns, number).map_err(|failure| failure.to_string());
             if let Some(all) = visits.upgrade() {
-                let visit = &mut all.lock().unwrap_or_else(PoisonError::into_inner)[index];
+                let visit = &mut all.lock()[index];
                 visit.outcome = Some(outcome);
                 visit.took = visit.begun.elapsed();
             }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::Engine as _;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{Endpoint, HOSTS, Orchestrator, REPLICAS};
@@ -151,7 +151,7 @@ impl Swarm {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (node, id) = (text(&task["NodeID"]), text(&task["Status"]["ContainerStatus"]["ContainerID"]));
         let host = *self.hosts.get(&node).ok_or_else(|| Failure::new(format!("no host is the node {node:?}")))?;
-        let known = self.addresses.lock().unwrap_or_else(PoisonError::into_inner).get(&id).copied();
+        let known = self.addresses.lock().get(&id).copied();
         if let Some(address) = known {
             return Ok(Endpoint { host, address });
         }
@@ -159,7 +159,7 @@ impl Swarm {
         let networks = container["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
         let address = networks.filter_map(|(_, network)| network["IPAddress"].as_str()?.parse().ok()).next();
         let address = address.ok_or_else(|| Failure::new(format!("the container {id} has no address")))?;
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).insert(id, address);
+        self.addresses.lock().insert(id, address);
         Ok(Endpoint { host, address })
     }
 }

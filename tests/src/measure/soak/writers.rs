@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::api::{Api, MERGE_PATCH};
@@ -73,7 +73,7 @@ pub(super) fn writers(cluster: &Cluster, namespace: &str, stop: &AtomicBool) -> 
             scope.spawn(move || write_at(&api, host, account, namespace, stop));
         }
     });
-    account.into_inner().unwrap_or_else(PoisonError::into_inner)
+    account.into_inner()
 }
 
 fn write_at(api: &Api, host: usize, account: &Mutex<Account>, namespace: &str, stop: &AtomicBool) {
@@ -85,7 +85,7 @@ fn write_at(api: &Api, host: usize, account: &Mutex<Account>, namespace: &str, s
         let write = Write::number(number as usize, host, namespace);
         let sent = Instant::now();
         let answer = api.call((write.method, &write.path), (write.content_type, write.body.as_bytes()), WITHIN);
-        let mut account = account.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut account = account.lock();
         account.worst = account.worst.max(sent.elapsed());
         match answer {
             Ok(answer) if answer.status < 300 => {
