@@ -8,6 +8,9 @@ use crate::failure::{Failure, Outcome, ensure};
 /// The features that `tests/support/environment` names.
 const AS_FOR_TESTS: [&str; 2] = ["--workspace", "--features=skein-workspace-hack/injected-bugs"];
 
+/// The commit of the last release, the only one that may run beside this build.
+pub const LAST_RELEASE: &str = "02d26d1a";
+
 /// The lab's name in its package.
 const INSTALLED_NAME: &str = "skein-lab";
 
@@ -21,7 +24,7 @@ pub fn lab_name() -> &'static str {
     if is_installed() { INSTALLED_NAME } else { "lab" }
 }
 
-/// The skein of a released commit: what `SKEIN_OLD_BIN` names, or else one that is built from the repository's history and kept.
+/// The skein of a released commit: what `SKEIN_BIN_<commit>` names, or else one that is built from the repository's history and kept.
 ///
 /// # Errors
 /// When there is no such history, or it does not build.

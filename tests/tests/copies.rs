@@ -1,26 +1,23 @@
 //! Replicated volumes. `databases` keeps PostgreSQL and SQLite under load through faults and an upgrade; `promises` tries what
 //! docs/data/replicated-volumes.md says; `reboots` shuts two machines down in every order; `overload` starves three of them.
-//! In `half_dead` one part of a machine fails, in `damage` its disk lies, and in `pressure` a pod fills it. `checksums` upgrades a volume.
+//! In `half_dead` one part of a machine fails, in `damage` its disk lies, and in `pressure` a pod fills it.
 //! In `directory` a user moves and overwrites a node's files, and in `unflushed` a program never flushes. In `restarts` a daemon
 //! is slow to start. `two_machines` loses one of two, with a witness and without. In `freezing` the network fails, and in
 //! `frozen_pod` users act meanwhile. `twin` compares a healthy host with plain Docker while the machines around it fail.
 
 use std::cell::RefCell;
 
-use skein_tests::built;
 use skein_tests::cluster::Cluster;
 use skein_tests::copies::evidence;
-use skein_tests::daemon::Start;
 use skein_tests::failure::Outcome;
 use skein_tests::lab::Lab;
 use skein_tests::registry::shell;
 use skein_tests::steps::{Steps, is_long};
 use skein_tests::witness::Witness;
 
-mod checksums;
-mod clients;
+pub(crate) mod clients;
 mod damage;
-mod databases;
+pub(crate) mod databases;
 mod directory;
 pub(crate) mod freezing;
 mod frozen_pod;
@@ -64,25 +61,9 @@ fn databases_go_on_whichever_part_of_a_machine_fails() -> Outcome<()> {
 }
 
 #[test]
-#[ignore = "the last release needs the machine to itself; tests/long runs it"]
-fn volumes_get_their_checksums_at_the_upgrade_without_a_stop() -> Outcome<()> {
-    let released = built::released(checksums::RELEASE)?;
-    let cluster = Cluster::form_with(Lab::with_engines(3)?, 3, |host| Start::on(host).of_program(&released))?;
-    run("checksums", cluster, &checksums::STEPS, &clients::DATABASES)
-}
-
-#[test]
 fn nothing_done_to_a_data_directory_reaches_another_copy() -> Outcome<()> {
     let cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
     run("directory", cluster, &directory::STEPS, &[directory::CLAIM])
-}
-
-#[test]
-#[ignore = "the last release needs the machine to itself; tests/long runs it"]
-fn mounts_leave_the_data_directory_after_the_upgrade() -> Outcome<()> {
-    let released = built::released("4315e2b0")?;
-    let cluster = Cluster::form_with(Lab::with_engines(3)?, 3, |host| Start::on(host).of_program(&released))?;
-    run("old mounts", cluster, &directory::OF_UPGRADE, &[directory::CLAIM])
 }
 
 #[test]

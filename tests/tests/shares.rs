@@ -31,7 +31,7 @@ fn status_and_why_name_file_servers_that_do_not_serve_and_never_the_password() -
         spec["nodeName"] = json!("h1");
         spec["volumes"] = json!([volume]);
         spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
-        eventually("a cluster of this release", TIMEOUT, || cluster.api(1).create(DEPLOYMENTS, &deployment))?;
+        cluster.api(1).create(DEPLOYMENTS, &deployment)?;
     }
     let wanted = [
         format!("The SMB server {server} refuses connections on port 445."),

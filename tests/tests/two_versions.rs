@@ -1,27 +1,33 @@
-//! Two releases in one cluster: the released skein and the one under test work side by side while its hosts are upgraded one by one under
-//! load, and one of them goes back before all are. No write fails, and no container is touched.
+//! Upgrades from earlier releases.
+//!
+//! 1. A cluster of the last release is upgraded node by node, and one node goes back before all are upgraded. Meanwhile clients write
+//!    to the API and databases commit on replicated volumes. No write fails, no commit is lost, and no container restarts.
+//! 2. A daemon of the release before that is refused, with a message whose steps work.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use skein_tests::built;
 use skein_tests::cluster::Cluster;
+use skein_tests::copies::{self, RECEIVER, WORKER, processes};
 use skein_tests::daemon::{Start, binary};
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::lab::Lab;
 use skein_tests::load::{Account, patched_map, write_until};
 use skein_tests::manifests::{apps, config_map, core, web};
-use skein_tests::steps::Steps;
+use skein_tests::registry::shell;
+use skein_tests::steps::{Steps, say};
 use skein_tests::wait::{eventually, settles};
 
-/// The release that clusters are upgraded from, unless `SKEIN_RELEASED` names another.
-const LAST_RELEASE: &str = "a47a9b75";
-/// The release with store format 1, which cannot open what later ones write.
-const FIRST_RELEASE: &str = "a88805d";
+use crate::copies::{clients, databases};
+
+/// The commit of 0.5, the latest release that may not run beside this build.
+const REFUSED_RELEASE: &str = "a47a9b75";
 const ALL: [usize; 3] = [1, 2, 3];
 const NAMESPACE: &str = "shop";
 const REPLICAS: usize = 6;
@@ -39,52 +45,107 @@ struct Story {
     released: PathBuf,
     written: Account,
     containers: BTreeMap<String, String>,
+    /// What the database clients had reported before the upgrade.
+    client_errors: [String; 2],
 }
 
 type Step = fn(&mut Story) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 7] = [
-    ("six pods run on the released version", deployed),
+const STEPS: [(&str, Step); 8] = [
+    ("six pods and two databases run on the released version", deployed),
     ("the first host is upgraded", |story| changes(story, 1, true)),
     ("the second host is upgraded", |story| changes(story, 2, true)),
     ("the second host goes back", |story| changes(story, 2, false)),
     ("it is upgraded again", |story| changes(story, 2, true)),
     ("the last host is upgraded", |story| changes(story, 3, true)),
     ("everything that was acknowledged is at every peer, and the cluster still scales", kept),
+    ("the released version opens the disk of a killed host", can_go_back),
 ];
 
 #[test]
 #[ignore = "compiles a release; tests/long runs it"]
 fn hosts_are_upgraded_one_by_one_and_one_goes_back() -> Outcome<()> {
-    let release = std::env::var("SKEIN_RELEASED").unwrap_or_else(|_| LAST_RELEASE.to_owned());
-    let last: (&str, Step) = match release.as_str() {
-        FIRST_RELEASE => {
-            ("the released version now refuses the disk of a killed host, and harms nothing", cannot_go_back)
-        }
-        _ => ("the released version opens the disk of a killed host", can_go_back),
-    };
-    let released = built::released(&release)?;
+    let released = built::released(built::LAST_RELEASE)?;
     let mut steps = Steps::of("two versions");
-    let cluster = Cluster::form_with(Lab::with_engines(3)?, 3, |host| Start::on(host).of_program(&released))?;
-    cluster.namespace(NAMESPACE)?;
-    let story = Story { cluster, released, written: Account::default(), containers: BTreeMap::new() };
-    let story = RefCell::new(story);
-    for (name, step) in STEPS.into_iter().chain([last]) {
-        steps.run(name, || step(&mut story.borrow_mut()), || story.borrow_mut().cluster.evidence());
+    let story = RefCell::new(Story {
+        cluster: form_cluster(&released)?,
+        released,
+        written: Account::default(),
+        containers: BTreeMap::new(),
+        client_errors: Default::default(),
+    });
+    for (name, step) in STEPS {
+        let evidence = || copies::evidence(&mut story.borrow_mut().cluster, &clients::DATABASES);
+        steps.run(name, || step(&mut story.borrow_mut()), evidence);
     }
     steps.end()
 }
 
-fn deployed(story: &mut Story) -> Outcome<String> {
-    let cluster = &story.cluster;
+#[test]
+#[ignore = "compiles a release; tests/long runs it"]
+fn an_older_daemon_is_refused_and_the_advice_works() -> Outcome<()> {
+    let old = built::released(REFUSED_RELEASE)?;
+    for scenario in [upgrade_beside_old_daemons, old_member_returns] {
+        let mut cluster = form_cluster(&old)?;
+        scenario(&mut cluster, &old).inspect_err(|_| say(&cluster.evidence()))?;
+    }
+    Ok(())
+}
+
+fn form_cluster(program: &Path) -> Outcome<Cluster> {
+    let cluster = Cluster::form_with(Lab::with_engines(3)?, 3, |host| Start::on(host).of_program(program))?;
+    cluster.namespace(NAMESPACE)?;
+    Ok(cluster)
+}
+
+/// Returns the ids and start times of the containers.
+fn deploy_web(cluster: &Cluster) -> Outcome<BTreeMap<String, String>> {
     cluster.api(1).create(&apps(NAMESPACE, "deployments"), &web("web", REPLICAS))?;
     for number in ALL {
         let map = config_map(&patched_map(number), "k", "v");
         cluster.api(number).create(&core(NAMESPACE, "configmaps"), &map)?;
     }
     settles("six containers", PATIENCE, STEADY, || cluster.exactly(REPLICAS, &ALL, NAMESPACE, "web"))?;
-    story.containers = cluster.identities(&ALL, NAMESPACE, "web")?;
-    Ok(String::new())
+    cluster.identities(&ALL, NAMESPACE, "web")
+}
+
+fn all_containers(cluster: &Cluster) -> Outcome<BTreeMap<String, String>> {
+    let mut containers = cluster.identities(&ALL, NAMESPACE, "web")?;
+    containers.extend(cluster.identities(&ALL, "default", "db")?);
+    Ok(containers)
+}
+
+fn deployed(story: &mut Story) -> Outcome<String> {
+    let placement = databases::deploy(&mut story.cluster)?;
+    deploy_web(&story.cluster)?;
+    story.containers = all_containers(&story.cluster)?;
+    story.client_errors = clients::errors(&story.cluster);
+    Ok(placement)
+}
+
+/// Waits until the processes that serve a host's volumes run the same program as its daemon.
+fn await_volume_processes(cluster: &Cluster, number: usize, program: &Path) -> Outcome<()> {
+    let inode = std::fs::metadata(program)?.ino();
+    eventually(&format!("upgraded volume processes on h{number}"), PATIENCE, || {
+        for pid in processes(cluster.lab().host(number), &[WORKER, RECEIVER]) {
+            let is_upgraded = std::fs::metadata(format!("/proc/{pid}/exe"))?.ino() == inode;
+            ensure(is_upgraded, || format!("process {pid} runs the old program"))?;
+        }
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Checks that the databases have every commit, and that nothing was interrupted. Returns the number of commits.
+fn check_undisturbed(story: &Story) -> Outcome<usize> {
+    let cluster = &story.cluster;
+    let commits = clients::verify(cluster, databases::steady(cluster)?.primary)?;
+    let errors = clients::errors(cluster);
+    ensure(errors == story.client_errors, || format!("the database clients reported {errors:?}"))?;
+    let now = all_containers(cluster)?;
+    let gone: Vec<_> = story.containers.iter().filter(|(id, since)| now.get(*id) != Some(*since)).collect();
+    ensure(gone.is_empty(), || format!("these were restarted: {gone:#?}\nnow: {now:#?}"))?;
+    Ok(commits)
 }
 
 /// Starts a host's daemon in the other version, the new one or the released one, while clients write at the others.
@@ -97,7 +158,8 @@ fn changes(story: &mut Story, number: usize, to_new: bool) -> Outcome<String> {
     let daemon = story.cluster.daemon(number);
     let (account, restarted) = std::thread::scope(|scope| {
         let load = scope.spawn(|| write_until(&stop, &writers, RATE, NAMESPACE));
-        let restarted = daemon.stop().and_then(|()| daemon.start_again(&start)).and_then(|()| daemon.wait_ready());
+        let restarted =
+            daemon.stop_to_restart().and_then(|()| daemon.start_again(&start)).and_then(|()| daemon.wait_ready());
         std::thread::sleep(AFTER);
         stop.store(true, Ordering::Relaxed);
         (load.join(), restarted)
@@ -111,10 +173,13 @@ fn changes(story: &mut Story, number: usize, to_new: bool) -> Outcome<String> {
     let name = format!("at-{number}-{}", story.written.created.len());
     story.cluster.api(number).create(&core(NAMESPACE, "configmaps"), &config_map(&name, "k", "v"))?;
     story.written.created.push(name);
-    let now = story.cluster.identities(&ALL, NAMESPACE, "web")?;
-    ensure(now == story.containers, || format!("before: {:#?}\nnow: {now:#?}", story.containers))?;
+    if to_new {
+        await_volume_processes(&story.cluster, number, program)?;
+    }
+    let commits = check_undisturbed(story)?;
+    story.cluster.exactly(REPLICAS, &ALL, NAMESPACE, "web")?;
     same_state(story)?;
-    Ok(format!("ready after {:.1} s; {line}", took.as_secs_f64()))
+    Ok(format!("ready after {:.1} s; {commits} commits; {line}", took.as_secs_f64()))
 }
 
 /// All peers come to the same state, whichever version they are.
@@ -136,9 +201,7 @@ fn kept(story: &mut Story) -> Outcome<String> {
     let more = REPLICAS + 2;
     cluster.api(2).patch(&apps(NAMESPACE, "deployments/web"), &json!({"spec": {"replicas": more}}))?;
     settles("eight containers", PATIENCE, STEADY, || cluster.exactly(more, &ALL, NAMESPACE, "web"))?;
-    let now = cluster.identities(&ALL, NAMESPACE, "web")?;
-    let gone: Vec<_> = story.containers.iter().filter(|(id, since)| now.get(*id) != Some(*since)).collect();
-    ensure(gone.is_empty(), || format!("these were replaced: {gone:#?}"))?;
+    check_undisturbed(story)?;
     Ok(format!("{} objects and {} fields", story.written.created.len(), story.written.patched.len()))
 }
 
@@ -153,21 +216,110 @@ fn can_go_back(story: &mut Story) -> Outcome<String> {
     same_state(story).map(|()| String::new())
 }
 
-fn cannot_go_back(story: &mut Story) -> Outcome<String> {
-    let daemon = story.cluster.daemon(2);
-    let new = daemon.start().clone();
-    let has_log = || ensure(new.directory().join("state.wal").exists(), || "there is no state.wal".to_owned());
-    eventually("the new store format", PATIENCE, has_log)?;
-    // Once this write is acknowledged, so is the earlier commit that marks the format.
-    story.cluster.api(2).create(&core(NAMESPACE, "configmaps"), &config_map("last", "k", "v"))?;
-    story.written.created.push("last".into());
-    let daemon = story.cluster.daemon(2);
-    daemon.kill9();
-    daemon.start_again(&new.clone().of_program(&story.released))?;
-    eventually("its exit", PATIENCE, || ensure(!daemon.is_running(), || "it still runs".to_owned()))?;
-    let refusal = daemon.log_end(1);
-    ensure(refusal.contains("upgrade skein"), || format!("it ended for another reason: {refusal}"))?;
-    daemon.start_again(&new)?;
-    daemon.wait_ready()?;
-    same_state(story).map(|()| refusal)
+/// The uid and content of each object that [`deploy_web`] creates, by name.
+fn objects(cluster: &Cluster, number: usize) -> Outcome<BTreeMap<String, Value>> {
+    let maps = ALL.map(|host| core(NAMESPACE, &format!("configmaps/{}", patched_map(host))));
+    let mut objects = BTreeMap::new();
+    for path in maps.into_iter().chain([apps(NAMESPACE, "deployments/web")]) {
+        let object = cluster.api(number).get(&path)?;
+        objects.insert(path, json!([object["metadata"]["uid"], object["data"], object["spec"]]));
+    }
+    Ok(objects)
+}
+
+/// Hashes the files at the top of a data directory. Opening `state.redb` rewrites its header, and the processes of volumes keep
+/// writing to the subdirectories.
+fn hash_data_directory(cluster: &Cluster, number: usize) -> Outcome<String> {
+    let script = r#"find "$SKEIN_DATA_DIR" -maxdepth 1 -type f ! -name state.redb -exec sha256sum {} + | sort"#;
+    shell(cluster.lab().host(number), script)
+}
+
+/// Starts the stopped daemons of these hosts from one program.
+fn start_daemons(cluster: &mut Cluster, hosts: &[usize], program: &Path) -> Outcome<()> {
+    for &number in hosts {
+        let start = Start::on(cluster.lab().host(number)).of_program(program);
+        cluster.daemon(number).start_again(&start)?;
+    }
+    hosts.iter().try_for_each(|&number| cluster.daemon(number).wait_ready().map(drop))
+}
+
+fn stop_daemons(cluster: &mut Cluster, hosts: &[usize]) -> Outcome<()> {
+    hosts.iter().try_for_each(|&number| cluster.daemon(number).stop())
+}
+
+fn await_healthy(cluster: &Cluster) -> Outcome<()> {
+    copies::all_vote(cluster)?;
+    for number in ALL {
+        eventually(&format!("a healthy status at h{number}"), PATIENCE, || {
+            let status = Start::on(cluster.lab().host(number)).skein_output(&["status"])?;
+            ensure(status.starts_with("All is well. 3 machines"), || status)
+        })?;
+    }
+    Ok(())
+}
+
+/// The user upgrades one node of an old cluster, and then follows the error.
+fn upgrade_beside_old_daemons(cluster: &mut Cluster, old: &Path) -> Outcome<()> {
+    databases::deploy(cluster)?;
+    let containers = deploy_web(cluster)?;
+    let expected = objects(cluster, 1)?;
+
+    stop_daemons(cluster, &[1])?;
+    let files = hash_data_directory(cluster, 1)?;
+    let (code, error) = Start::on(cluster.lab().host(1)).refused(&["up"])?;
+    let advice = "stop the daemons on all nodes, upgrade skein on each, and start them again";
+    let is_helpful = error.lines().any(|line| line.contains(advice) && (line.contains("h2") || line.contains("h3")));
+    ensure(code != 0 && is_helpful, || format!("the new daemon exited with {code}: {error}"))?;
+    let now = hash_data_directory(cluster, 1)?;
+    ensure(now == files, || format!("the refused daemon changed its data directory from\n{files}to\n{now}"))?;
+    start_daemons(cluster, &[1], old)?;
+    copies::all_vote(cluster)?;
+    clients::flowing(cluster)?;
+
+    stop_daemons(cluster, &ALL)?;
+    start_daemons(cluster, &ALL, binary()?)?;
+    // 0.5 mounts volumes under a lease, which may expire while all daemons are stopped. So the databases may restart.
+    clients::verify(cluster, databases::steady(cluster)?.primary)?;
+    await_healthy(cluster)?;
+    for number in ALL {
+        let found = objects(cluster, number)?;
+        ensure(found == expected, || format!("h{number} has {found:#?}\ninstead of {expected:#?}"))?;
+    }
+    let now = cluster.identities(&ALL, NAMESPACE, "web")?;
+    ensure(now == containers, || format!("before: {containers:#?}\nnow: {now:#?}"))
+}
+
+/// One member is off during the upgrade, and returns with the old program.
+fn old_member_returns(cluster: &mut Cluster, old: &Path) -> Outcome<()> {
+    copies::all_vote(cluster)?;
+    stop_daemons(cluster, &ALL)?;
+    start_daemons(cluster, &[1, 2], binary()?)?;
+    cluster.agreed_leader(&[1, 2], PATIENCE)?;
+    start_daemons(cluster, &[3], old)?;
+    eventually("a problem that names h3", PATIENCE, || {
+        let output = Start::on(cluster.lab().host(1)).skein(&["status"])?;
+        // The status wraps long lines.
+        let status = Vec::from_iter(String::from_utf8_lossy(&output.stdout).split_whitespace()).join(" ");
+        let has_advice = status.contains("upgrade skein on h3 and restart its daemon");
+        ensure(output.status.code() == Some(1) && has_advice, || format!("{}: {status}", output.status))
+    })?;
+
+    // Without a link, no write crosses in either direction.
+    let maps = core(NAMESPACE, "configmaps");
+    cluster.api(1).create(&maps, &config_map("from-new", "k", "v"))?;
+    cluster.api(3).create(&maps, &config_map("from-old", "k", "v"))?;
+    std::thread::sleep(AFTER);
+    let crossings = [(3, "from-new"), (1, "from-old")];
+    for (number, name) in crossings {
+        let list = cluster.api(number).get(&maps)?;
+        ensure(!list.to_string().contains(name), || format!("h{number} has received {name} from another release"))?;
+    }
+
+    stop_daemons(cluster, &[3])?;
+    start_daemons(cluster, &[3], binary()?)?;
+    await_healthy(cluster)?;
+    for (number, name) in crossings {
+        eventually(&format!("{name} at h{number}"), PATIENCE, || cluster.api(number).get(&format!("{maps}/{name}")))?;
+    }
+    Ok(())
 }

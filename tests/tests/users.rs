@@ -76,9 +76,6 @@ impl<'a> Terminal<'a> {
 }
 
 fn run_steps(theme: &'static str, mut cluster: Cluster, all: &[(&str, Step)]) -> Outcome<()> {
-    // Until the cluster has its release, the list warns.
-    let has_release = || Terminal::of(&cluster).refuses("skein user ls 2>&1 | grep warning", "");
-    eventually("the cluster's release", TIMEOUT, has_release)?;
     let (shared, mut steps) = (std::cell::RefCell::new(&mut cluster), Steps::of(theme));
     for (name, step) in all {
         let run = || step(&Terminal::of(&shared.borrow())).map(|()| String::new());

@@ -102,7 +102,7 @@ enum Verb {
         /// For how long each kind of IO is done; PostgreSQL runs four times as long
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=60))]
         seconds: u64,
-        /// Another skein to compare with, built alike [default: this one, without checksums]
+        /// Another skein to compare with, built alike [default: the last release]
         #[arg(long, value_name = "PATH")]
         beside: Option<PathBuf>,
         /// Only compare PostgreSQL and the idle cost with that skein

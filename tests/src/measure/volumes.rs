@@ -1,8 +1,7 @@
 //! Replicated volumes beside the class `local` and a plain folder. Each side is a PostgreSQL pod; fio and SQLite run on the host,
 //! in the folder that the pod has mounted. The sides take turns, so that a change in the machine's load hits all alike.
 //!
-//! The baseline is a second cluster. It runs another skein, or has no checksums: one member of an early release keeps the others from
-//! switching.
+//! The baseline is a second cluster. It runs another skein, by default the last release.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,8 +31,8 @@ const SIDES: [&str; 4] = ["folder", "local", "disk", "memory"];
 const REPLICATED: [&str; 2] = ["disk", "memory"];
 /// The side "disk" of the second cluster.
 const BASELINE: &str = "baseline";
-/// The last release without checksums.
-const UNSUMMED_RELEASE: &str = "4b76316d";
+/// The part of the baseline's rates that this skein should reach.
+const BASELINE_GOAL: f64 = 0.95;
 const WITH_ENGINES: [usize; 2] = [1, 2];
 /// For how long idle volumes are looked at. Processor time is counted in steps of 10 ms.
 const IDLE: Duration = Duration::from_secs(15);
@@ -72,7 +71,10 @@ type Results = BTreeMap<(&'static str, &'static str), Figures>;
 /// # Errors
 /// When a pod does not run, or a tool fails.
 pub fn run(rounds: usize, seconds: u64, beside: Option<&Path>) -> Outcome<String> {
-    let baseline = beside.map_or_else(without_checksums, of_program)?;
+    let baseline = match beside {
+        Some(program) => of_program(program)?,
+        None => of_program(&built::released(built::LAST_RELEASE)?)?,
+    };
     let mut cluster = Cluster::form(Lab::build(2, 1)?, 3)?;
     measure(&cluster, &baseline, rounds, seconds).inspect_err(|_| say(&copies::evidence(&mut cluster, &REPLICATED)))
 }
@@ -82,7 +84,7 @@ pub fn run(rounds: usize, seconds: u64, beside: Option<&Path>) -> Outcome<String
 /// # Errors
 /// When a pod does not run, or a tool fails.
 pub fn compare_postgres(rounds: usize, seconds: u64, other: &Path) -> Outcome<String> {
-    let clusters = [of_program(daemon::binary()?)?.cluster, of_program(other)?.cluster];
+    let clusters = [of_program(daemon::binary()?)?, of_program(other)?];
     let mut idle = Vec::new();
     for cluster in &clusters {
         idle.push([idle_percent(cluster, 1)?, megabytes_per_volume(cluster, 1)?]);
@@ -105,35 +107,11 @@ pub fn compare_postgres(rounds: usize, seconds: u64, other: &Path) -> Outcome<St
     Ok(table(&["", "skein", "baseline", "ratio"], &rows))
 }
 
-/// The second cluster.
-struct Baseline {
-    cluster: Cluster,
-    title: &'static str,
-    /// The part of its rates that the first should reach.
-    goal: f64,
-}
-
-fn of_program(program: &Path) -> Outcome<Baseline> {
+fn of_program(program: &Path) -> Outcome<Cluster> {
     let cluster = Cluster::form_with(Lab::build(2, 1)?, 3, |host| Start::on(host).of_program(program))?;
     deploy(&cluster, &["disk"])?;
     Placement::settled(&cluster, 1, "disk")?;
-    Ok(Baseline { cluster, title: "one disk, other skein", goal: 0.95 })
-}
-
-fn without_checksums() -> Outcome<Baseline> {
-    let released = built::released(UNSUMMED_RELEASE)?;
-    let mut cluster = Cluster::form_with(Lab::build(2, 1)?, 3, |host| Start::on(host).of_program(&released))?;
-    for number in WITH_ENGINES {
-        let start = Start::on(cluster.lab().host(number));
-        let daemon = cluster.daemon(number);
-        daemon.stop()?;
-        daemon.start_again(&start)?;
-        daemon.wait_ready()?;
-    }
-    deploy(&cluster, &["disk"])?;
-    let sums = Placement::settled(&cluster, 1, "disk")?.image(cluster.lab().host(1)).with_file_name("sums");
-    ensure(!sums.exists(), || "the side without checksums has some".to_owned())?;
-    Ok(Baseline { cluster, title: "one disk, no checksums", goal: 0.9 })
+    Ok(cluster)
 }
 
 /// Lets the sides take turns.
@@ -157,12 +135,12 @@ fn all_rounds(cluster: &Cluster, baseline: &Cluster, rounds: usize, seconds: u64
     Ok(results)
 }
 
-fn measure(cluster: &Cluster, baseline: &Baseline, rounds: usize, seconds: u64) -> Outcome<String> {
+fn measure(cluster: &Cluster, baseline: &Cluster, rounds: usize, seconds: u64) -> Outcome<String> {
     deploy(cluster, &SIDES)?;
     REPLICATED.into_iter().try_for_each(|side| Placement::settled(cluster, 1, side).map(drop))?;
     let (idle_percent, idle_megabytes) =
         (idle_percent(cluster, REPLICATED.len())?, megabytes_per_volume(cluster, REPLICATED.len())?);
-    let results = all_rounds(cluster, &baseline.cluster, rounds, seconds)?;
+    let results = all_rounds(cluster, baseline, rounds, seconds)?;
     let megabytes = megabytes_per_volume(cluster, REPLICATED.len())?;
     let median =
         |title: &'static str, side: &'static str| results.get(&(title, side)).map_or(f64::NAN, Figures::median);
@@ -176,8 +154,8 @@ fn measure(cluster: &Cluster, baseline: &Baseline, rounds: usize, seconds: u64) 
     let share = |side| median(PGBENCH, side) / median(PGBENCH, "folder");
     let of_baseline = |title| median(title, "disk") / median(title, BASELINE);
     let goals = [
-        at_least("PostgreSQL, one disk, of the last column", of_baseline(PGBENCH), baseline.goal),
-        at_least("SQLite, one disk, of the last column", of_baseline(SQLITE_RATE), baseline.goal),
+        at_least("PostgreSQL, one disk, of the last column", of_baseline(PGBENCH), BASELINE_GOAL),
+        at_least("SQLite, one disk, of the last column", of_baseline(SQLITE_RATE), BASELINE_GOAL),
         at_least("PostgreSQL, two copies on one disk, of the plain folder", share("disk"), 0.7),
         at_least("PostgreSQL, second copy in memory, of the plain folder", share("memory"), 0.7),
         at_most("SQLite commit, two copies on one disk, median ms", median(SQLITE_MEDIAN, "disk"), 1.0),
@@ -186,7 +164,7 @@ fn measure(cluster: &Cluster, baseline: &Baseline, rounds: usize, seconds: u64) 
         at_most("PSS while idle, MB per volume, all hosts", idle_megabytes, 10.0),
         at_most("PSS after the load, MB per volume, all hosts", megabytes, 25.0),
     ];
-    let sides = ["", "plain folder", "local", "copies, one disk", "copies, second in memory", baseline.title];
+    let sides = ["", "plain folder", "local", "copies, one disk", "copies, second in memory", "one disk, other skein"];
     Ok(format!("{}\n{}", table(&sides, &rows), table(&["", "measured", "goal", "met"], &goals)))
 }
 

@@ -1,7 +1,6 @@
 """What stories do with two machines that run the applications of parts.py."""
 
 import json
-import re
 from pathlib import Path
 from typing import Any
 
@@ -35,9 +34,8 @@ class Pair:
 
         def holder() -> Machine:
             why = self.machines[0].sh("skein why pvc/data")
-            # The last release calls such a replica whole.
-            ensure(len(re.findall(r" is (?:in sync|whole)\.", why)) == 2 and "it is mounted" in why, why)
-            return next(machine for machine in self.machines if re.search(f"{machine.name} (is its primary|holds it)", why))
+            ensure(why.count(" is in sync.") == 2 and "it is mounted" in why, why)
+            return next(machine for machine in self.machines if f"{machine.name} is its primary" in why)
 
         return self.commits(eventually("two in-sync replicas", holder))
 

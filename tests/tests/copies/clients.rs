@@ -13,7 +13,7 @@ use skein_tests::image::services;
 use skein_tests::wait::eventually;
 
 /// Each is the name of a claim, of a container, and of a file of acknowledgements.
-pub(super) const DATABASES: [&str; 2] = ["postgres", "sqlite"];
+pub(crate) const DATABASES: [&str; 2] = ["postgres", "sqlite"];
 
 const TABLE: &str = "create table if not exists commits (n integer primary key, node text, filler text);";
 
@@ -100,7 +100,7 @@ pub(super) fn acknowledged(cluster: &Cluster, database: &str) -> Outcome<Vec<Row
 }
 
 /// All that the clients have complained of.
-pub(super) fn errors(cluster: &Cluster) -> [String; 2] {
+pub(crate) fn errors(cluster: &Cluster) -> [String; 2] {
     DATABASES.map(|name| std::fs::read_to_string(folder(cluster).join(format!("{name}.errors"))).unwrap_or_default())
 }
 
@@ -118,14 +118,14 @@ pub(super) fn next_commit(cluster: &Cluster, database: &str, not_on: Option<usiz
 }
 
 /// Waits until both databases commit, and returns where.
-pub(super) fn flowing(cluster: &Cluster) -> Outcome<usize> {
+pub(crate) fn flowing(cluster: &Cluster) -> Outcome<usize> {
     let (postgres, sqlite) = (next_commit(cluster, "postgres", None)?, next_commit(cluster, "sqlite", None)?);
     ensure(postgres == sqlite, || format!("PostgreSQL commits on h{postgres}, SQLite on h{sqlite}"))?;
     Ok(postgres)
 }
 
 /// Checks that both databases are sound and have every acknowledged row. Returns how many those are.
-pub(super) fn verify(cluster: &Cluster, at: usize) -> Outcome<usize> {
+pub(crate) fn verify(cluster: &Cluster, at: usize) -> Outcome<usize> {
     let mut count = 0;
     for (database, script) in DATABASES.into_iter().zip(READ) {
         let acknowledged = acknowledged(cluster, database)?;

@@ -63,7 +63,7 @@ impl Fault {
     }
 }
 
-pub(super) fn deploy(cluster: &mut Cluster) -> Outcome<String> {
+pub(crate) fn deploy(cluster: &mut Cluster) -> Outcome<String> {
     cluster.lab().hosts().iter().try_for_each(|host| host.give_disk(1 << 30))?;
     services::give(cluster.lab(), &ALL)?;
     clients::deploy(cluster)?;
@@ -71,7 +71,7 @@ pub(super) fn deploy(cluster: &mut Cluster) -> Outcome<String> {
 }
 
 /// Waits until commits flow and all members show two whole copies of both volumes. Returns where PostgreSQL's is.
-pub(super) fn steady(cluster: &Cluster) -> Outcome<Placement> {
+pub(crate) fn steady(cluster: &Cluster) -> Outcome<Placement> {
     all_vote(cluster)?;
     let writer = flowing(cluster)?;
     for database in DATABASES {

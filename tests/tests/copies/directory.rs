@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use skein_tests::cluster::Cluster;
 use skein_tests::copies::{PATIENCE, Placement, all_vote, apply, claim, container, exec, stateful_set, volume};
-use skein_tests::daemon::Start;
 use skein_tests::failure::{Outcome, ensure};
+use skein_tests::image;
 use skein_tests::registry::shell;
 use skein_tests::wait::eventually;
-use skein_tests::{image, leftovers};
 
 use super::Step;
 
@@ -27,9 +26,6 @@ pub(super) const STEPS: [(&str, Step); 7] = [
     ("[long] so is one of the other machine's", |cluster| restore(cluster, Placement::other)),
     ("[long] the primary's directory is removed under its running daemon", remove),
 ];
-
-pub(super) const OF_UPGRADE: [(&str, Step); 2] =
-    [("a pod writes to two copies", begin), ("its mount leaves the data directory with its next start", upgrade)];
 
 fn in_pod(cluster: &Cluster, script: &str) -> Outcome<String> {
     Ok(eventually(script, PATIENCE, || exec(cluster, 1, (CLAIM, "main"), script))?.0)
@@ -122,32 +118,5 @@ fn remove(cluster: &mut Cluster) -> Outcome<String> {
     let primary = Placement::settled(cluster, 1, CLAIM)?.primary;
     in_directory(cluster, primary, "rm -rf \"$DIR\" || true")?;
     await_other_primary(cluster, primary)?;
-    has_all(cluster, &wanted)
-}
-
-fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
-    let all = cluster.members();
-    let before = cluster.identities(&all, "default", CLAIM)?;
-    for &number in &all {
-        let start = Start::on(cluster.lab().host(number));
-        cluster.daemon(number).stop()?;
-        cluster.daemon(number).start_again(&start)?;
-        cluster.daemon(number).wait_ready()?;
-        all_vote(cluster)?;
-    }
-    let wanted = add_entry(cluster)?;
-    let after = cluster.identities(&all, "default", CLAIM)?;
-    ensure(before == after, || format!("the containers were {before:?}, and are {after:?}"))?;
-    let primary = Placement::settled(cluster, 1, CLAIM)?.primary;
-    let old_mounts = || leftovers::mounts_below(&cluster.lab().host(primary).directory.join("skein"));
-    ensure(!old_mounts().is_empty(), || "the earlier release has mounted nothing there".to_owned())?;
-    // The container ends, and so may this command.
-    let _ = exec(cluster, 1, (CLAIM, "main"), "kill 1");
-    eventually("the end of the old mounts", PATIENCE, || {
-        ensure(old_mounts().is_empty(), || format!("{:?}", old_mounts()))
-    })?;
-    has_all(cluster, &wanted)?;
-    // Its loop device, which knows the old path, must be found again.
-    shell(cluster.lab().host(1), &format!("skein volume salvage default/{CLAIM} --yes | grep 'needed no repair'"))?;
     has_all(cluster, &wanted)
 }

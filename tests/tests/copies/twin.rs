@@ -36,8 +36,6 @@ const DAEMON_TIMEOUT: Duration = Duration::from_secs(15);
 const UPGRADE_DURATION: Duration = Duration::from_secs(15);
 const EVENTS_PER_ROUND: usize = 4;
 const DEFAULT_SEED: u64 = 1;
-/// The last release that killed pods instead of freezing them.
-const KILLING_RELEASE: &str = "a47a9b75";
 /// The host of the witness, if there is one.
 const NAS: usize = 3;
 
@@ -53,23 +51,10 @@ fn two_machines_and_a_witness_are_no_worse_than_docker() -> Outcome<()> {
     Site::build(2, daemon::binary()?)?.check_drawn_events()
 }
 
-/// Shows that the checks can fail.
 #[test]
-#[ignore = "needs an earlier release; tests/long runs it"]
-fn the_checks_fail_for_a_release_without_freezing() -> Outcome<()> {
-    let program = built::released(KILLING_RELEASE)?;
-    for (kind, expected) in [(Kind::SwitchReboots, "redis has lost"), (Kind::PeerDiskHangs, "paused for")] {
-        let violations = Site::build(2, &program)?.check(Event { kind, seconds: 25 })?;
-        ensure(violations.iter().any(|it| it.contains(expected)), || format!("{kind:?} gave only {violations:?}"))?;
-    }
-    Ok(())
-}
-
-/// Pods keep their leases until the first mount after the upgrade, and are frozen from then on.
-#[test]
-#[ignore = "needs an earlier release; tests/long runs it"]
+#[ignore = "needs the last release; tests/long runs it"]
 fn a_partition_at_each_step_of_an_upgrade_loses_no_commit() -> Outcome<()> {
-    let mut site = Site::build(3, &built::released(KILLING_RELEASE)?)?;
+    let mut site = Site::build(3, &built::released(built::LAST_RELEASE)?)?;
     for host in site.cluster.members() {
         site.upgrade(host)?;
         site.partition_primary()?;

@@ -1,6 +1,5 @@
 //! Joining from anywhere, and the paths that result.
 
-use skein_tests::built;
 use skein_tests::failure::ensure;
 use skein_tests::sites::{peer, says};
 use skein_tests::wait::eventually;
@@ -62,7 +61,7 @@ pub(super) fn paths(World { cluster, router }: &mut World) -> Outcome<String> {
 
 #[test]
 #[ignore = "a series; tests/long runs it"]
-fn a_relay_needs_no_root_and_a_home_may_have_a_node_of_the_last_release() -> Outcome<()> {
+fn a_relay_needs_no_root() -> Outcome<()> {
     let mut world = world(Router::Home, 0)?;
     let cluster = &mut world.cluster;
     let start = Start::on_all_addresses(cluster.lab().host(SERVER));
@@ -73,25 +72,5 @@ fn a_relay_needs_no_root_and_a_home_may_have_a_node_of_the_last_release() -> Out
     call(cluster, &unprivileged)?;
     let joined = token(cluster, SERVER, &[])?;
     cluster.join(OFFICE, &Start::on_all_addresses(cluster.lab().host(OFFICE)), &joined)?;
-    says(cluster, (HOME[0], OFFICE), "path", "relay h4", TIMEOUT)?;
-
-    // A cluster that has not agreed on this release yet: its founder has the last.
-    let old = built::released("7819d014")?;
-    let mut lab = Lab::build(0, 6)?;
-    for (host, router) in [(1, 5), (2, 5), (OFFICE, 6)] {
-        if host != 2 {
-            lab.make_router(router, Router::Home, 1, DELAY)?;
-        }
-        lab.plug_into(host, router, [192, 168, 1, 1 + u8::try_from(host)?])?;
-    }
-    lab.make_public(SERVER, Duration::ZERO)?;
-    let start = |host: &skein_tests::lab::Host| Start::on_all_addresses(host);
-    let mut mixed =
-        Cluster::form_with(lab, 2, |host| if host.number == 1 { start(host).of_program(&old) } else { start(host) })?;
-    let called = token(&mixed, 2, &["--call", &mixed.lab().host(SERVER).address().to_string()])?;
-    mixed.join(SERVER, &start(mixed.lab().host(SERVER)), &called)?;
-    let joined = token(&mixed, SERVER, &[])?;
-    mixed.join(OFFICE, &start(mixed.lab().host(OFFICE)), &joined)?;
-    says(&mixed, (2, OFFICE), "path", "relay h4", TIMEOUT)?;
-    mixed.namespace("mixed")
+    says(cluster, (HOME[0], OFFICE), "path", "relay h4", TIMEOUT).map(drop)
 }
