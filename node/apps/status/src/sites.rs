@@ -12,8 +12,6 @@ pub struct SiteInputs {
     pub places: BTreeMap<String, PeerLocation>,
     /// A machine without which two others would have no link.
     pub sole_relay: Option<String>,
-    /// The machines whose release keeps sites from working.
-    pub must_upgrade: Vec<String>,
     /// What is wrong between reachable machines of one site.
     pub links: Vec<skein_wire::BadLink>,
     /// The machines whose address another device has.
@@ -46,16 +44,7 @@ pub(super) fn troubles(inputs: &StatusInputs) -> impl Iterator<Item = Trouble> {
         remedy: Remedy::ListPeers,
         ..Trouble::new(TroubleKind::SoleRelay, "")
     });
-    let old: Vec<&str> = inputs.sites.must_upgrade.iter().map(String::as_str).collect();
-    let upgrade = (!old.is_empty()).then(|| Trouble {
-        level: Level::Warning,
-        title: format!("Sites and laptops wait for an upgrade of {}.", list(&old)),
-        detail: "Until then all machines count as one site, and all vote.".to_owned(),
-        advice: "Upgrade skein there.".to_owned(),
-        remedy: Remedy::ListPeers,
-        ..Trouble::new(TroubleKind::Upgrade, "")
-    });
-    relay.into_iter().chain(upgrade)
+    relay.into_iter()
 }
 
 /// The summary's sentence about the machines that sleep, after a space; empty if none does.

@@ -18,7 +18,7 @@ pub struct Votes {
     pub machines: Vec<Voter>,
     /// Where the witness is, without credentials.
     pub witness: Option<String>,
-    /// Whether all machines know of witnesses, and of choosing who decides.
+    /// Always true. A 0.6 client suggests a witness only if it is set.
     pub is_upgraded: bool,
     /// Whether a majority backs this machine's leader.
     pub has_majority: bool,
@@ -131,10 +131,9 @@ impl Votes {
                 )
             }
             Rule::Deciding(machine) => {
-                let further = match (&self.witness, self.is_upgraded) {
-                    (Some(_), _) => " The witness is not in force.".to_owned(),
-                    (None, true) => format!(" With a witness, either machine may be lost: {SET_WITNESS}"),
-                    (None, false) => String::new(),
+                let further = match self.witness {
+                    Some(_) => " The witness is not in force.".to_owned(),
+                    None => format!(" With a witness, either machine may be lost: {SET_WITNESS}"),
                 };
                 format!("{} is the tiebreaker, so replicated volumes stop without it.{further}", machine.name)
             }

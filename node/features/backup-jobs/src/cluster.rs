@@ -32,7 +32,6 @@ use skein_model::objects::data::nodes_with_data;
 use skein_model::objects::home::Home;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::Flag;
-use skein_model::release::Feature;
 use skein_model::rendered::LazyValue;
 use skein_model::runtime::reference::familiar;
 use skein_netplan::objects::range_of;
@@ -120,7 +119,7 @@ fn stays_in_use(node: &Node, namespace: &str, claim: &str) -> bool {
 fn capture(node: &Node) -> (State, Vec<Stored>) {
     let (store, mut all) = (node.store(), Vec::new());
     let mut state = State { pod_range: range_of(store).map(|range| range.whole().to_string()), ..State::default() };
-    state.shares_images = node.features().has(Feature::SharedImages) && node.has_state();
+    state.can_list_images = node.has_state();
     for resource in SERVED.iter().copied().filter(|of| resource::of_kind(&of.kind()) == Some(*of) && **of != EVENTS) {
         for (api_ref, shown) in node.projection().list(&resource.kind(), None) {
             // What is keyed under a workload or a claim is derived from that.
@@ -462,7 +461,7 @@ impl Cluster for Backups {
             for object in &mut state.objects {
                 object.data_nodes.extend(data_nodes.remove(&object.uid).into_iter().flatten());
             }
-            if state.shares_images {
+            if state.can_list_images {
                 self.note_images(&mut state, workloads).await;
             }
             let complete = move || {

@@ -49,7 +49,6 @@ pub(crate) fn facts(node: &Node) -> SiteInputs {
         links: bad_links(node),
         duplicates: duplicates.collect(),
         closed_ports: closed_ports.map(|(id, ports)| (name_of(node, &id), ports)).collect(),
-        must_upgrade: node.must_upgrade_for_sites(),
     }
 }
 

@@ -91,13 +91,12 @@ struct Unparsed {
     architecture: String,
     members: Vec<Reported>,
     tags: Vec<(Option<Arc<str>>, String)>,
-    has_own_images: bool,
     settings: BTreeMap<String, String>,
 }
 
 impl Unparsed {
     fn of(node: &Node) -> Option<Self> {
-        if !node.features().has(Feature::SharedImages) || !node.has_state() {
+        if !node.has_state() {
             return None;
         }
         let member = |id: &NodeId| {
@@ -114,7 +113,6 @@ impl Unparsed {
             architecture: of_engine.or_else(|| status.labels.get("kubernetes.io/arch"))?.clone(),
             members: node.store().members().active().iter().map(member).collect(),
             tags: tags(node),
-            has_own_images: node.features().has(Feature::NamespaceImages),
             settings: data(node, NAMESPACE, SETTINGS),
         })
     }
@@ -138,8 +136,8 @@ impl Unparsed {
             serde_json::from_str::<Tag>(text).ok().filter(|tag| namespace_of(&tag.name) == namespace.as_deref())
         });
         let (tags, settings) = (tags.map(|tag| (tag.name.clone(), tag)).collect(), Settings::of(&self.settings));
-        let Unparsed { me, architecture, has_own_images, .. } = self;
-        View { me, architecture, peers, absent, members, tags, has_own_images, settings }
+        let Unparsed { me, architecture, .. } = self;
+        View { me, architecture, peers, absent, members, tags, settings }
     }
 }
 

@@ -37,9 +37,9 @@ pub struct State {
     /// What a backup will lack. Not stored.
     #[serde(skip)]
     pub warnings: Vec<String>,
-    /// Whether its nodes share container images. Not stored.
+    /// Whether its images can be listed, which needs the cluster state. Not stored.
     #[serde(skip)]
-    pub shares_images: bool,
+    pub can_list_images: bool,
     /// The names of the PersistentVolumes with the policy `Retain`, released ones too. Not stored.
     #[serde(skip)]
     pub retained: BTreeSet<String>,

@@ -224,7 +224,7 @@ async fn left_out(cluster: &dyn Cluster, state: &State, options: &Options) -> Ve
     let mut sentences = state.warnings.clone();
     sentences.extend(omitted::sentences(&state.objects));
     sentences.extend(omitted::advice(&state.objects));
-    if state.shares_images && !options.images {
+    if state.can_list_images && !options.images {
         let next = "--images includes those that no registry has";
         match cluster.own_images(used_images(state)).await {
             Ok(own) if own.is_empty() => {}

@@ -137,7 +137,7 @@ impl Fake {
 
 impl Cluster for Fake {
     fn state(&self) -> BoxFuture<'_, Result<State>> {
-        ready(Ok(State { shares_images: true, ..self.state.clone() })).boxed()
+        ready(Ok(State { can_list_images: true, ..self.state.clone() })).boxed()
     }
 
     fn call(&self, verb: Verb, path: String, body: Value) -> BoxFuture<'_, std::result::Result<Value, StatusError>> {

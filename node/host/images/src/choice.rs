@@ -172,7 +172,6 @@ pub(crate) mod tests {
             members: reports.len(),
             peers: (1..).zip(reports).map(peer).collect(),
             tags: Default::default(),
-            has_own_images: true,
             settings: Default::default(),
         }
     }

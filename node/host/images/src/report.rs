@@ -122,8 +122,6 @@ pub struct View {
     pub members: usize,
     /// The cluster's own tags, by familiar name; those of namespaces by their full names.
     pub tags: BTreeMap<String, Tag>,
-    /// Whether all members know that a namespace can have images.
-    pub has_own_images: bool,
     /// How registries are reached.
     pub settings: Settings,
 }

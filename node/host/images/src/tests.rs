@@ -256,8 +256,7 @@ impl Cluster for Member {
         }
         let (members, tags) = (peers.len() + absent.len(), self.0.tags.lock().clone());
         let (architecture, settings) = ("amd64".to_owned(), Settings::default());
-        ready(Some(View { me: self.1, architecture, peers, absent, members, tags, has_own_images: true, settings }))
-            .boxed()
+        ready(Some(View { me: self.1, architecture, peers, absent, members, tags, settings })).boxed()
     }
 
     fn publish(&self, _: Vec<u8>, _: BTreeMap<String, BTreeSet<String>>) -> BoxFuture<'_, ()> {

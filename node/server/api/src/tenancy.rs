@@ -4,7 +4,6 @@ use serde_json::Value;
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, NAMESPACES, SERVICES};
 use skein_kube::status::Status;
 use skein_kube::validate::lan_name_of;
-use skein_model::release::Feature;
 use skein_netplan::tenancy::{self, Write};
 use skein_values::image::OWN_TAGS;
 use skein_values::kind::SYSTEM_NAMESPACE;
@@ -89,7 +88,7 @@ async fn confine(
         .iter()
         .filter_map(|service| Some((service.value["metadata"]["namespace"].as_str()?, lan_name_of(&service.value)?)));
     let lan_names: Vec<(&str, &str)> = [(SYSTEM_NAMESPACE, LAN_NAME)].into_iter().chain(lan_names).collect();
-    let (known, is_early) = (api.known.now(&*api.backend).await?, !api.backend.features().await?.has(Feature::Tenancy));
+    let known = api.known.now(&*api.backend).await?;
     let name = (target.object.namespace.clone(), target.object.name.clone());
     let named = all.iter().map(|other| (name_of(&other.value), &*other.value));
     let others: Vec<_> = named.filter(|(other, object)| *other != name && is_served(object)).collect();
@@ -108,7 +107,6 @@ async fn confine(
         may_write_in: &|namespace| verb.into_iter().any(|verb| may(verb, namespace)),
         others: &others,
         lan_names: &lan_names,
-        is_early,
         now_ms: now_ms(),
     };
     tenancy::admit(&write, new)

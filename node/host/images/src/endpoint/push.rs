@@ -26,10 +26,6 @@ const MAX_OWN_TAGS: usize = 64;
 /// Fails if a namespace cannot have a tag of this name.
 pub(super) fn check_own_tag(view: &View, name: &str) -> Result<()> {
     let Some(namespace) = namespace_of(name) else { return Ok(()) };
-    if !view.has_own_images {
-        let why = "a namespace can have images once all nodes are upgraded; skein peers shows their versions";
-        return Err(Error::Unavailable(why.to_owned()));
-    }
     let others = view.tags.keys().filter(|other| namespace_of(other) == Some(namespace) && *other != name);
     if others.count() >= MAX_OWN_TAGS {
         let next = "remove one with skein image rm";

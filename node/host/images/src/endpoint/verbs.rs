@@ -165,8 +165,7 @@ impl Images {
         });
         let may_share = rights.has(Right::WriteShared);
         let is_administrator = may_share && rights.has(Right::Use(""));
-        let mut answer =
-            json!(Permissions { has_own_images: view.has_own_images, may_use, may_share, is_administrator });
+        let mut answer = json!(Permissions { has_own_images: true, may_use, may_share, is_administrator });
         answer["images"] = json!(rows);
         answer["endpoint"] = json!(self.address.get().map(|address| address.port()));
         Ok(document(200, &answer, &[]))

@@ -38,8 +38,6 @@ pub struct Write<'a> {
     pub others: &'a [(NameIn, &'a Value)],
     /// The names on the LAN that no Ingress gave, without `.local`, each with its namespace: those of Services and of the web page.
     pub lan_names: &'a [(&'a str, &'a str)],
-    /// Whether some node would take a confined address for a shared one.
-    pub is_early: bool,
     /// In milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
@@ -73,11 +71,6 @@ pub enum TenancyError {
         "auth-url leads to another namespace, and no Ingress has that Service as its gate yet; ask an administrator to write this Ingress"
     )]
     Gate,
-    /// It asks for a fixed address in a cluster that is being upgraded.
-    #[error(
-        "until all nodes are upgraded the fixed address {0} would count for every namespace; ask an administrator to write this Service"
-    )]
-    TooEarly(Ipv4Addr),
 }
 
 /// The addresses on the LAN that a Service has or asks for.
@@ -232,9 +225,6 @@ impl Write<'_> {
     ) -> Result<Vec<String>, TenancyError> {
         let mut warnings = BTreeSet::new();
         for holding in own.iter().filter(|holding| !had.contains(&holding.asset)) {
-            if let (Asset::Address(address), Some(_), true) = (&holding.asset, &holding.request, self.is_early) {
-                return Err(TenancyError::TooEarly(*address));
-            }
             warnings.extend(others.iter().filter_map(|other| self.warning(holding, other)));
         }
         let kept = own.iter().filter(|holding| had.contains(&holding.asset));

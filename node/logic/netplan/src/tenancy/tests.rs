@@ -15,7 +15,6 @@ const ADMIN: &str = "admin";
 struct Side {
     objects: Vec<(NameIn, Value)>,
     now_s: u64,
-    is_early: bool,
 }
 
 fn name(text: &str) -> NameIn {
@@ -39,7 +38,6 @@ impl Side {
             may_write_in: &|namespace| user == ADMIN || namespace.starts_with(user),
             others: &others,
             lan_names: &[("kube-system", "skein"), ("exam", "quiz"), ("anna", "diary")],
-            is_early: self.is_early,
             now_ms: self.now_s * 1000,
         };
         let warnings = admit(&write, &mut new)?;
@@ -220,10 +218,8 @@ fn a_restored_object_and_one_that_a_merge_has_changed_stay_confined() {
 }
 
 #[test]
-fn users_have_the_same_fixed_address_once_all_nodes_keep_them_apart() {
-    let mut side = Side { is_early: true, ..Side::default() };
-    assert_eq!(side.write("anna", "anna", fixed("10.0.0.3")), Err(TenancyError::TooEarly(Ipv4Addr::new(10, 0, 0, 3))));
-    side.is_early = false;
+fn users_have_the_same_fixed_address() {
+    let mut side = Side::default();
     for user in ["anna", "ben", ADMIN] {
         assert_eq!(side.write(user, user, fixed("10.0.0.3")), Ok(Vec::new()), "{user}");
     }
