@@ -20,7 +20,6 @@ use skein_gossip::NodeId;
 use skein_handle::core_handle::CoreHandle;
 use skein_model::consistency::AccountConsistency;
 use skein_model::custom::Stored;
-use skein_model::release::{Feature, Features};
 use skein_model::state_limit::StateFull;
 use skein_model::{conflicts, request as core};
 use skein_net::NetHandle;
@@ -142,10 +141,6 @@ impl Backend for Daemon {
             .boxed()
     }
 
-    fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
-        self.core.query(|node, _| node.outdated_members()).boxed()
-    }
-
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>> {
         self.core
             .query(move |node, _| {
@@ -249,21 +244,11 @@ impl Backend for Daemon {
     }
 
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {
-        self.core
-            .query(|node, _| {
-                // A founder agrees on the release with itself in a moment.
-                let is_recent = node.features().has(Feature::PodNetwork) || node.store().members().active().len() == 1;
-                is_recent && node.lacks_network().is_empty()
-            })
-            .boxed()
+        self.core.query(|node, _| node.lacks_network().is_empty()).boxed()
     }
 
     fn measure<'a>(&'a self, metrics: &'a Metrics) -> BoxFuture<'a, ()> {
         self.update_metrics(metrics).boxed()
-    }
-
-    fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>> {
-        self.core.query(|node, _| node.features()).boxed()
     }
 
     fn is_leader(&self) -> BoxFuture<'_, bool> {

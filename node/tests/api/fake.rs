@@ -22,7 +22,6 @@ use skein_crdt_state::{Edit, Hlc, Kind, Layout, Leaf, LeafPath, Message, NameKey
 use skein_gossip::NodeId;
 use skein_kube::time::rfc3339;
 use skein_model::consistency::AccountConsistency;
-use skein_model::release::Features;
 use skein_model::rendered::SHOWN_NAME_LEAF;
 use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 use skein_model::slot::PLACEMENT_LEAF;
@@ -551,21 +550,12 @@ impl Backend for Fake {
         Box::pin(async { Ok(None) })
     }
 
-    fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
-
     fn port_warnings(&self, _: ApiRef, _: Value) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {
         Box::pin(async { Ok(false) })
-    }
-
-    fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>> {
-        self.queries.fetch_add(1, Relaxed);
-        Box::pin(async { Ok(Features::SUPPORTED) })
     }
 
     fn is_leader(&self) -> BoxFuture<'_, bool> {

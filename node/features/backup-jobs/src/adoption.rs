@@ -49,8 +49,7 @@ fn obstacle(node: &Node, id: &NodeId) -> Option<&'static str> {
     } else if !node.alive().contains(id) {
         Some("is unreachable")
     } else {
-        let is_old = status_of(node, id).is_none_or(|status| status.speaks < StreamKind::Restore.since());
-        is_old.then_some("needs an upgrade to take volumes from another node")
+        status_of(node, id).is_none().then_some("has not reported its status yet")
     }
 }
 

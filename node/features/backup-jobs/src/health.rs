@@ -88,7 +88,7 @@ impl Backups {
         self.note(json!({EVERY: null, FAILURE: null, VOLUMES: null, AWAITS_SCHEDULE: null})).await;
     }
 
-    /// Records a schedule that an older release has set, or whose record was deleted.
+    /// Records a schedule whose record is missing or differs.
     pub(crate) async fn note_schedule_if_unknown(&self, schedule: &Schedule) {
         let volumes = schedule.options.volumes.clone();
         let differs = move |health: Health| health.every_ms.is_none() || health.volumes != volumes;

@@ -75,7 +75,7 @@ pub enum Request {
     Stop,
     /// Restores into this cluster. The result is the number of objects that change.
     Restore(RestoreRequest),
-    /// The same, and claims that have data get the backup's instead. It is no field of the request, since an older daemon would ignore that.
+    /// The same, and claims that have data get the backup's instead.
     RollBack(RestoreRequest),
     /// Copies files into a directory. The result is the number of files and folders that it creates there.
     RestoreFiles(FilesRequest),

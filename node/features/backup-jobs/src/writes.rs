@@ -13,7 +13,6 @@ use skein_kube::resource::{DAEMON_SETS, DEPLOYMENTS, JOBS, NAMESPACES, Resource,
 use skein_model::objects::data;
 use skein_model::objects::job::JobEnd;
 use skein_model::objects::volume_claim::snapshots::bar_other_templates;
-use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp};
 use skein_storage::displace::DisplaceRequest;
 use skein_values::verb::Verb;
@@ -73,14 +72,10 @@ impl Backups {
         let found = self.handle.query(move |node, _| {
             let members =
                 node.store().members().iter().filter(|member| member.is_active() && names.contains(&member.name));
-            (node.features(), Vec::from_iter(members.map(|member| data::note(&member.id, true))))
+            Vec::from_iter(members.map(|member| data::note(&member.id, true)))
         });
-        let (features, mut notes) = found.await.map_err(|error| refusal(Error::other(error)))?;
-        if features.has(Feature::EarlierImages) {
-            notes.extend(
-                ran.and_then(|ran| ran.note(now_ms())).map(|note| Edit::set(Earlier::NOTE, Scalar::str(&note))),
-            );
-        }
+        let mut notes = found.await.map_err(|error| refusal(Error::other(error)))?;
+        notes.extend(ran.and_then(|ran| ran.note(now_ms())).map(|note| Edit::set(Earlier::NOTE, Scalar::str(&note))));
         if self.is_rollback && verb == Verb::Replace && rolling_workload(workload).is_some() {
             notes.push(bar_other_templates(now_ms()));
         }

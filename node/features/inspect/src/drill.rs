@@ -31,7 +31,6 @@ use skein_handle::core_handle::CoreHandle;
 use skein_handle::members::reported_addresses;
 use skein_handle::network::DesiredNetwork;
 use skein_kube::status::Status;
-use skein_model::release::Feature;
 use skein_network::CommandError;
 use skein_network::drill::{self as cut, Traffic};
 use skein_status::drill::{self as wire, Current, Drill, Forecast, MAX_SECONDS, MIN_SECONDS};
@@ -101,7 +100,6 @@ enum Request {
     PrepareLinks {
         senders: Vec<NodeId>,
         percent: u8,
-        #[serde(default)]
         no_detour: bool,
     },
     /// A drill has just begun.
@@ -300,10 +298,10 @@ async fn call<T: DeserializeOwned>(
     Ok(serde_json::from_value(answer)?)
 }
 
-/// Who makes forecasts, and whether it leads: this node does during an election, and beside earlier releases.
+/// Who makes forecasts, and whether it leads: this node does during an election.
 async fn forecaster(inspector: &Inspector) -> Result<(NodeId, bool), Error> {
     query(&inspector.handle.core, |node, _| {
-        let leader = node.leadership().leader.filter(|_| node.release() >= StreamKind::Drill.since());
+        let leader = node.leadership().leader;
         (leader.unwrap_or(node.me()), leader.is_some())
     })
     .await
@@ -349,11 +347,11 @@ async fn lead(inspector: &Inspector, request: &Call) -> Result<Value, Error> {
 
 /// Rule 6. A node that misses the announcement only cannot tell its clients.
 async fn announce(inspector: &Inspector, drill: &Drill) -> Result<(), Error> {
-    let (alive, features) = query(&inspector.handle.core, |node, _| (node.alive().clone(), node.features())).await?;
+    let alive = query(&inspector.handle.core, |node, _| node.alive().clone()).await?;
     let (machine, links) = (drill.forecast.lost.clone(), drill.links.clone());
     let request = Request::Announce(Current { machine, links, seconds: drill.seconds, elapsed_ms: 0 });
     let mut calls = Vec::new();
-    for peer in alive.into_iter().filter(|_| features.has(Feature::DrillsWithoutDetour)) {
+    for peer in alive {
         calls.push(call::<()>(inspector, peer, request.clone(), CUT_AFTER));
     }
     for error in join_all(calls).await.into_iter().filter_map(Result::err) {
@@ -418,10 +416,7 @@ async fn report(inspector: &Inspector, members: &BTreeMap<String, NodeId>, mut d
             service.seconds_without_answer = service.seconds_without_answer.max(seconds);
         }
     }
-    // Earlier releases do not watch their rules.
-    if query(&inspector.handle.core, |node, _| node.features().has(Feature::Detours)).await? {
-        check_rules(inspector, members, &mut drill).await;
-    }
+    check_rules(inspector, members, &mut drill).await;
     Ok(drill)
 }
 

@@ -15,7 +15,7 @@ use skein_api::state::now_ms;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::{Input, Node};
 use skein_gossip::{Instant, NodeId, Now};
-use skein_handle::members::{name_of, status_of};
+use skein_handle::members::name_of;
 use skein_handle::{Handle, peer_calls};
 use skein_status::{Checkup, ClockOffset};
 use tokio::sync::watch;
@@ -73,8 +73,7 @@ pub(crate) async fn run(handle: &Handle, found: &watch::Sender<Checkup>) -> Resu
 fn peers_to_query(node: &Node) -> Vec<(NodeId, String)> {
     let me = node.me();
     let ring = node.alive().range(me..).chain(node.alive().range(..me)).filter(|id| **id != me);
-    let able = ring.filter(|id| status_of(node, id).is_some_and(|status| status.speaks >= StreamKind::Clock.since()));
-    able.take(MAX_PEERS).map(|id| (*id, name_of(node, id))).collect()
+    ring.take(MAX_PEERS).map(|id| (*id, name_of(node, id))).collect()
 }
 
 /// Whether the wall clock has made a step between two readings.

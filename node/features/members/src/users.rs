@@ -16,7 +16,6 @@ use skein_kube::authorize::account_of;
 use skein_kube::resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, NAMESPACES, ROLE_BINDINGS};
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
-use skein_model::release::Feature;
 use skein_pki::token::{Claims, MAX_TTL_S};
 use skein_pki::{Credential, client, kubeconfig};
 use skein_users::binding_name;
@@ -150,10 +149,6 @@ pub(crate) async fn list(api: &ApiState, call: &Call) -> Result<ApiResponse, Sta
     });
     if known.policy.allows(user, &access::path_action(&call.method, call.path())).is_none() {
         list = List { items: list.user(&user.name).cloned().into_iter().collect(), warnings: Vec::new() };
-    } else if !backend.features().await?.has(Feature::Tenancy) {
-        let warning =
-            "machines before version 0.4 list no credentials and keep no users apart; skein status lists them";
-        list.warnings.push(warning.to_owned());
     }
     Ok(json_answer(StatusCode::OK, &list))
 }

@@ -19,7 +19,6 @@ use skein_executor::docker::Inventory;
 use skein_executor::host::listens;
 use skein_executor::protocol::{FactsRequest, FactsResponse};
 use skein_handle::Handle;
-use skein_handle::members::status_of;
 use skein_handle::peer_calls::{self, CallError, blocking};
 use skein_kube::resource::{NAMESPACES, PODS};
 use skein_kube::status::Status;
@@ -39,14 +38,12 @@ pub(crate) async fn serve(handle: &Handle, call: &Call) -> Result<FactsResponse,
     permit(handle, call, &Cluster::new(&query.project).namespace).await?;
     let name = machine.clone();
     let found = handle.query(move |node, _| {
-        let id = *node.alive().iter().chain([&node.me()]).find(|id| *node.projection().node_name(id) == *name)?;
-        Some((id, status_of(node, &id).is_none_or(|status| status.speaks >= StreamKind::HostFacts.since())))
+        node.alive().iter().chain([&node.me()]).find(|id| *node.projection().node_name(id) == *name).copied()
     });
     let unavailable = |reason: &dyn std::fmt::Display| Status::unavailable(reason.to_string(), 1);
     let facts = match found.await?.ok_or_else(|| unavailable(&"it cannot be reached"))? {
-        (id, _) if id == handle.me => collect(handle, query).await,
-        (_, false) => return Ok(FactsResponse::Unsupported),
-        (id, true) => {
+        id if id == handle.me => collect(handle, query).await,
+        id => {
             let request = json!(query).to_string();
             let response = peer_calls::call::<String>(handle, (id, StreamKind::HostFacts), &request, 2 * TIMEOUT).await;
             response.and_then(|json| Ok(serde_json::from_str(&json).map_err(io::Error::from)?))

@@ -1,10 +1,9 @@
 //! The records of operations: hidden objects of the store, one for each target.
 //!
 //! The summary is one field, so concurrent writes never mix two operations. The plan may hold a Secret's values, and is an external
-//! value, which the store encrypts. Until all nodes are upgraded, records stay in this daemon's memory.
+//! value, which the store encrypts.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use skein_api::delegate::Identity;
@@ -14,12 +13,11 @@ use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, Scalar, Writ
 use skein_executor::Plan;
 use skein_handle::Handle;
 use skein_kube::status::Status;
-use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteError, WriteOp};
 use skein_status::operations::{KIND, Operation, Phase, SUMMARY_FIELD, Target};
 use tracing::warn;
 
-use crate::{lock, random_id};
+use crate::random_id;
 
 const PAYLOAD_FIELD: &str = "payload";
 
@@ -87,12 +85,11 @@ fn name_key(target: &Target) -> NameKey {
 
 pub(crate) struct Records {
     handle: Arc<Handle>,
-    in_memory: Mutex<BTreeMap<String, (Operation, Option<Payload>)>>,
 }
 
 impl Records {
     pub(crate) fn new(handle: Arc<Handle>) -> Self {
-        Records { handle, in_memory: Mutex::default() }
+        Records { handle }
     }
 
     pub(crate) async fn read(&self, target: &Target) -> Result<Record, Status> {
@@ -101,11 +98,7 @@ impl Records {
             let store = node.store();
             store.current_incarnation(&name).and_then(|key| store.object(&key)).map(|object| Record::of(object))
         });
-        let record = stored.await?.unwrap_or_default();
-        let in_memory = lock(&self.in_memory).get(&name_of(target)).map(|(operation, _)| operation.clone());
-        // The first stored record ends one in memory, unless that one still runs.
-        let in_memory = in_memory.filter(|operation| operation.phase == Phase::Running || record.version.is_none());
-        Ok(Record { operation: in_memory.or(record.operation), version: record.version })
+        Ok(stored.await?.unwrap_or_default())
     }
 
     /// All stored records.
@@ -126,9 +119,8 @@ impl Records {
             };
             Some(json.to_string())
         });
-        let stored = stored.await?.and_then(|json| serde_json::from_str(&json).ok());
-        let in_memory = lock(&self.in_memory).get(&name_of(&operation.target)).and_then(|(_, payload)| payload.clone());
-        Ok([stored, in_memory].into_iter().flatten().find(|payload| payload.id == operation.id))
+        let payload: Option<Payload> = stored.await?.and_then(|json| serde_json::from_str(&json).ok());
+        Ok(payload.filter(|payload| payload.id == operation.id))
     }
 
     /// Writes an operation if the record is still as it was read. Returns whether it was.
@@ -138,10 +130,6 @@ impl Records {
         operation: &Operation,
         payload: PayloadChange<'_>,
     ) -> Result<bool, Status> {
-        let has_feature = self.handle.query(|node, _| node.features().has(Feature::Operations)).await?;
-        if !has_feature {
-            return Ok(self.write_in_memory(Some(read), operation, payload));
-        }
         let outcome = match self.write_stored(read, operation, payload, true).await? {
             // Any node must take commands, so it goes ahead as the side of a partition would.
             Err(error @ (WriteError::Uncertain(_) | WriteError::Undecided(_))) => {
@@ -157,10 +145,7 @@ impl Records {
             outcome => outcome,
         };
         match outcome {
-            Ok(()) => {
-                lock(&self.in_memory).remove(&name_of(&operation.target));
-                Ok(true)
-            }
+            Ok(()) => Ok(true),
             Err(WriteError::Conflict(_) | WriteError::AlreadyExists(_) | WriteError::NotFound(_)) => Ok(false),
             Err(error) => Err(unwritten(&error)),
         }
@@ -172,13 +157,6 @@ impl Records {
         if record.operation.as_ref().is_none_or(|stored| stored.attempt != operation.attempt) {
             return Ok(());
         }
-        if lock(&self.in_memory)
-            .get(&name_of(&operation.target))
-            .is_some_and(|(own, _)| own.attempt == operation.attempt)
-        {
-            self.write_in_memory(None, operation, payload);
-            return Ok(());
-        }
         self.write_stored(&record, operation, payload, false).await?.map_err(|error| unwritten(&error))
     }
 
@@ -186,21 +164,6 @@ impl Records {
     pub(crate) async fn delete(&self, read: Record) -> Result<(), Status> {
         let Some((key, heads)) = read.version else { return Ok(()) };
         self.write(WriteOp::Delete { key, if_heads: Some(heads) }).await?.map_err(|error| unwritten(&error))
-    }
-
-    fn write_in_memory(&self, expected: Option<&Record>, operation: &Operation, change: PayloadChange<'_>) -> bool {
-        let (mut all, name) = (lock(&self.in_memory), name_of(&operation.target));
-        let (current, kept) = all.get(&name).cloned().unzip();
-        if expected.is_some_and(|read| current.is_some() && current != read.operation) {
-            return false;
-        }
-        let payload = match change {
-            PayloadChange::Keep => kept.flatten(),
-            PayloadChange::Set(payload) => Some(payload.clone()),
-            PayloadChange::Remove => None,
-        };
-        all.insert(name, (operation.clone(), payload));
-        true
     }
 
     async fn write_stored(

@@ -15,7 +15,6 @@ use skein_api::writer::{Address, SYSTEM_USER, Verb, Writer};
 use skein_kube::resource::CONFIG_MAPS;
 use skein_kube::status::Status;
 use skein_members::users;
-use skein_model::release::Feature;
 use skein_pki::token::Claims;
 use skein_users::credentials::Kind;
 use skein_users::revocations::PHONE_PREFIX;
@@ -72,9 +71,7 @@ pub(crate) async fn offer(api: &Arc<ApiState>, call: &Call) -> Result<Value, Sta
         Ok(())
     };
     edit(api, add).await?;
-    // An earlier release knows only the revocations of users.
-    let name =
-        api.backend.features().await?.has(Feature::PhoneSignOut).then(|| format!("{PHONE_PREFIX}{}", phone::id(&key)));
+    let name = format!("{PHONE_PREFIX}{}", phone::id(&key));
     Ok(json!({"code": code, "ttlSeconds": end_s.saturating_sub(now_s), "phone": name}))
 }
 
@@ -88,10 +85,6 @@ pub(crate) async fn sign_out(api: &Arc<ApiState>, call: &Call) -> Result<Value, 
     let found = id.and_then(|id| Some((id, records.user_of_phone(id)?)));
     let absent = || Status::new(404, "NotFound", "there is no such phone that you may sign out; see skein user ls");
     let (id, user) = found.filter(|(_, user)| may_all || *user == caller.name).ok_or_else(absent)?;
-    if !api.backend.features().await?.has(Feature::PhoneSignOut) {
-        let why = format!("machines before version 0.4 would still let it in; on a node, run: skein revoke {user}");
-        return Err(Status::new(409, "Conflict", why));
-    }
     users::note_revocation(api, &users::own_writer(api), &format!("{PHONE_PREFIX}{id}")).await?;
     Ok(json!({"user": user}))
 }

@@ -7,7 +7,6 @@ use skein_api::access;
 use skein_api::state::{ApiState, Call};
 use skein_kube::status::Status;
 use skein_members::users;
-use skein_model::release::Feature;
 use skein_wire::login::{Logout, PasswordChange, SESSION_PREFIX, Session, SessionList, SetPassword, check_password};
 use tracing::info;
 
@@ -32,10 +31,6 @@ pub(crate) async fn set_password(
         info!(user, "removed a password");
         return Ok(change);
     };
-    if !api.backend.features().await?.has(Feature::Passwords) {
-        let message = "passwords need all nodes upgraded to 0.6; skein peers shows their versions";
-        return Err(Status::new(409, "Conflict", message));
-    }
     check_password(&password).map_err(|error| Status::bad_request(error.to_string()))?;
     // A mistyped role or namespace must change nothing. The role is bound last, so that the old password never has it.
     if !role.is_empty() {

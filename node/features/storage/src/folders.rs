@@ -111,7 +111,7 @@ async fn look(storage: &Storage, folder: &OwnFolder) -> io::Result<FolderStatus>
     Ok(status)
 }
 
-/// A folder that is found gets its marker, since it may have been made by an earlier release or a restore.
+/// A folder that is found gets its marker, since a restore makes none, and the marker may be missing.
 fn look_on_disk(data_dir: &Path, folder: &OwnFolder) -> io::Result<FolderStatus> {
     let path = data_dir.join(&folder.home.folder.path);
     let presence = markers::presence(data_dir, &folder.marker, &path)?;

@@ -20,7 +20,6 @@ use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::Flag;
 use skein_model::objects::volume_claim::revival::{Choice, Entries, Form, Former, Obstacle, Rebinding, Revived};
 use skein_model::objects::volume_claim::trash::{Entry, Stage};
-use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp};
 use skein_values::volumes::VolumeUse;
 use tokio::time::Instant;
@@ -49,7 +48,6 @@ struct Members {
     /// Those that may have data and cannot be reached.
     away: Vec<NodeId>,
     is_quorate: bool,
-    is_upgraded: bool,
 }
 
 impl Members {
@@ -62,7 +60,6 @@ impl Members {
             alive,
             away,
             is_quorate: node.leadership().quorate,
-            is_upgraded: node.features().has(Feature::Trash),
         }
     }
 
@@ -158,9 +155,6 @@ impl Storage {
             DataError(explain(obstacle).0 + reasons.collect::<String>().as_str())
         });
         let Some(choice) = choice? else { return Ok(RecoverySource::Nothing) };
-        if !members.is_upgraded {
-            return Err(error(&former.key, "can come back once all nodes are upgraded; skein status lists them"));
-        }
         // The other side of a partition could bring back another copy.
         if former.copies.is_some() && !members.is_quorate {
             return Err(error(&former.key, "needs a majority of the voters; undo again when that can be reached"));
@@ -197,10 +191,7 @@ impl Storage {
                 }
                 RecoverySource::Trash(choice, awaited) if awaited.is_empty() => {
                     let mut edits = form.map_or_else(|| former.edits(&choice.source), |it| it.edits(&choice.source));
-                    let features = self.handle.query(|node, _| node.features()).await.map_err(stopped)?;
-                    if features.has(Feature::ReturnedFolders)
-                        && form.map_or(former.copies.is_none(), |form| form == Form::Folder)
-                    {
+                    if form.map_or(former.copies.is_none(), |form| form == Form::Folder) {
                         edits.push(Flag::Returned.set(true));
                     }
                     return Ok(edits);

@@ -24,7 +24,6 @@ use skein_folders::{Disk, size};
 use skein_gossip::NodeId;
 use skein_handle::peer_calls::{self, CallError};
 use skein_model::objects::volume_claim::snapshots::{Decision, Start};
-use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp};
 use skein_model::runtime::ContainerSpec;
 use skein_retention::snapshots::SnapshotInputs;
@@ -51,8 +50,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many attempts are remembered. Beyond that the finished ones are forgotten, and their notes alone count.
 const MAX_ATTEMPTS: usize = 1024;
-/// How often the cluster's release is looked at until it has snapshots.
-const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a node without the cluster state checks whether that has arrived.
+const STATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a node knows of the snapshots that are under way.
 #[derive(Debug, Default)]
@@ -278,9 +277,9 @@ impl Storage {
 
     /// Notes what the containers run that were started before the cluster had snapshots, so that their next update gets one.
     pub(crate) async fn note_earlier_starts(&self) {
-        let is_ready = |node: &mut Node, _| node.has_state() && node.features().has(Feature::Snapshots);
+        let is_ready = |node: &mut Node, _| node.has_state();
         loop {
-            tokio::time::sleep(RELEASE_INTERVAL).await;
+            tokio::time::sleep(STATE_POLL_INTERVAL).await;
             if !matches!(self.handle.query(is_ready).await, Ok(false)) {
                 break;
             }

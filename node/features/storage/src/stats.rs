@@ -186,12 +186,7 @@ impl NodeMetrics for Storage {
                 true => self.stats_here().await,
                 false => peer_calls::call(&self.handle, (node, StreamKind::VolumeStats), &(), PEER_TIMEOUT).await,
             };
-            match text {
-                Ok(text) => Ok(text),
-                // A node of an earlier release still has its other metrics.
-                Err(CallError::Io(error)) if error.kind() == io::ErrorKind::Unsupported => Ok(String::new()),
-                Err(why) => Err(Status::unavailable(format!("the node's claims cannot be measured: {why}"), 5)),
-            }
+            text.map_err(|error| Status::unavailable(format!("the node's claims cannot be measured: {error}"), 5))
         })
     }
 }

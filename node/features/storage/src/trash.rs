@@ -44,9 +44,9 @@ pub(crate) enum Request {
     Find(Vec<ObjectKey>),
     /// The same, once it has moved their data to the trash if it may. A claim that wants that data is about to be created.
     Prepare(Vec<ObjectKey>),
-    /// What it has of these claims, live or not, with sizes. From release 4 on.
+    /// What it has of these claims, live or not, with sizes.
     Measure(Vec<ObjectKey>),
-    /// The same, but an error if it could not keep their data for its time once they are deleted. From release 4 on.
+    /// The same, but an error if it could not keep their data for its time once they are deleted.
     CheckDisplace(Vec<ObjectKey>),
 }
 

@@ -17,7 +17,6 @@ use skein_handle::peer_calls::{self, CallError, blocking};
 use skein_model::objects::home::Home;
 use skein_model::objects::volume_claim::revival::{Form, Former, Revived};
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, mount_folder, snapshots};
-use skein_model::release::Feature;
 use skein_model::request::Durability;
 use skein_values::volumes::VolumeUse;
 
@@ -179,8 +178,7 @@ impl Storage {
     pub async fn note_backup(&self, uids: BTreeSet<String>, time_ms: u64) {
         let saved = self.handle.query(move |node, _| {
             let (store, kind) = (node.store(), Kind::new(VOLUME_CLAIM_KIND));
-            let claims =
-                store.live(&kind).map(|claim| claim.key()).filter(|_| node.features().has(Feature::BackupTimes));
+            let claims = store.live(&kind).map(|claim| claim.key());
             Vec::from_iter(claims.filter(|key| uids.contains(&key.uid(&store.cluster()).to_string())).cloned())
         });
         for claim in saved.await.into_iter().flatten() {

@@ -86,7 +86,6 @@ pub(crate) async fn read(service: &UndoService) -> Result<(History, Vec<String>)
 fn with_trash(node: &Node) -> Vec<(NodeId, String)> {
     let others = node.alive().iter().filter(|peer| **peer != node.me());
     let mut others: Vec<_> = others.filter_map(|peer| Some((*peer, status_of(node, peer)?))).collect();
-    others.retain(|(_, status)| status.speaks >= StreamKind::Trash.since());
     others.sort_by_key(|(_, status)| status.started_at_ms);
     others.into_iter().take(MAX_PEERS).map(|(peer, status)| (peer, status.name)).collect()
 }

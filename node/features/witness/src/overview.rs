@@ -2,7 +2,6 @@
 
 use skein_core::node::Node;
 use skein_gossip::NodeId;
-use skein_model::release::Feature;
 use skein_model::witness::Health;
 use skein_status::votes::{Voter, Votes, WitnessHealth};
 
@@ -52,7 +51,7 @@ pub fn overview(node: &Node) -> Votes {
     Votes {
         machines,
         witness: Setting::stored(node).map(place),
-        is_upgraded: node.features().has(Feature::Witness),
+        is_upgraded: true,
         has_majority: node.leadership().quorate,
         former_weight: former.map(|(_, weight)| u32::from(*weight)).sum(),
     }

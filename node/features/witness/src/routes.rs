@@ -79,8 +79,6 @@ enum Error {
     // The parser's own message could repeat a credential.
     #[error("the request is unreadable; use the daemon's own skein")]
     Request,
-    #[error("that is only possible once all machines are upgraded; skein peers shows their versions")]
-    NotUpgraded,
     #[error("a witness decides between exactly two machines, and this cluster has {0}; skein vote shows them")]
     NotTwo(usize),
     #[error("{0} roams, and so has no vote; if it stays where it is, start it with --roams=false")]
@@ -126,7 +124,7 @@ fn peer_of_two(node: &Node) -> Result<NodeId, Error> {
     if let Some(machine) = votes.machines.iter().find(|machine| machine.roams) {
         return Err(Error::Roams(machine.name.clone()));
     }
-    if votes.is_upgraded { Ok(peer) } else { Err(Error::NotUpgraded) }
+    Ok(peer)
 }
 
 /// The name of a machine that can take the deciding vote.
@@ -134,7 +132,6 @@ fn taker(node: &Node, text: &str) -> Result<String, Error> {
     let name = name_of(node, &find(node, text)?);
     let votes = overview(node);
     match votes.machines.iter().find(|machine| machine.name == name) {
-        _ if !votes.is_upgraded => Err(Error::NotUpgraded),
         _ if !votes.count().is_multiple_of(2) => Err(Error::Odd(votes.count())),
         _ if !votes.has_majority => Err(Error::NoMajority),
         Some(machine) if !machine.is_reachable => Err(Error::Unreachable(name)),

@@ -6,9 +6,8 @@
 //! 2. Objects of the group `admissionregistration.k8s.io` pass none of them. Otherwise a broken one could not be removed.
 //! 3. A webhook that cannot be asked refuses the write, unless its `failurePolicy` is `Ignore`. Pulling a cable must not
 //!    lift a policy.
-//! 4. A configuration counts only if it has the annotation [`ACTIVE_ANNOTATION`], which the API adds to every write of it once all
-//!    nodes call webhooks. Earlier releases stored configurations and never called them, and an upgrade alone must not
-//!    begin to refuse writes.
+//! 4. A configuration counts only if it has the annotation [`ACTIVE_ANNOTATION`], which the API adds to every write of it.
+//!    One without it was stored before the cluster called webhooks, and an upgrade alone must not begin to refuse writes.
 //! 5. A workload's pods pass them once for each [`template`], when that is written.
 
 pub mod check;

@@ -15,7 +15,6 @@ use skein_gossip::NodeId;
 use skein_kube::status::Status;
 use skein_model::consistency::AccountConsistency;
 use skein_model::custom::Stored;
-use skein_model::release::Features;
 use skein_model::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 use skein_model::state_limit::StateFull;
 use skein_netplan::endpoints::NameIn;
@@ -122,9 +121,6 @@ pub trait Backend: LogSource + UsageSource {
     /// The uid that an object would get if it were created now; `None` without its namespace.
     fn next_uid(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<String>, Stopped>>;
 
-    /// The names of the members that run an earlier release than this node.
-    fn outdated_members(&self) -> BoxFuture<'_, Result<Vec<String>, Stopped>>;
-
     /// All objects of a kind, in one namespace or in all, in the order of namespace and name.
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>>;
 
@@ -191,9 +187,6 @@ pub trait Backend: LogSource + UsageSource {
 
     /// Whether this node can have a pod network, so that a cluster that has none yet is about to get one.
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>>;
-
-    /// The features that all members support.
-    fn features(&self) -> BoxFuture<'_, Result<Features, Stopped>>;
 
     /// Refreshes the metrics that come from the node: membership, leadership and network.
     fn measure<'a>(&'a self, metrics: &'a Metrics) -> BoxFuture<'a, ()>;

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_kube::admission::{Prepared, storable};
 use skein_kube::resource::{self, NAMESPACES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES};
-use skein_kube::status::{Problem, Status};
+use skein_kube::status::Status;
 use skein_model::objects::terminating::{CLAIM_PROTECTION, NAMESPACE_CONTENT, VOLUME_PROTECTION};
 use skein_model::objects::volume_claim::{Flag, VOLUME_PREFIX, named_by};
-use skein_model::release::Feature;
 use skein_model::request::WriteOp;
-use skein_model::volume_replicas::PROVISIONER;
 use skein_values::storage;
 
 use super::backend::{ApiRef, Rendered};
@@ -19,23 +17,13 @@ use super::state::ApiState;
 use super::write::{After, preview, send};
 
 const POLICY: &str = "persistentVolumeReclaimPolicy";
-const NOT_YET: &str = "a node of an earlier release would delete the data all the same; upgrade all nodes first";
 
-/// Admits a new claim or StorageClass, and gives a claim the default class. Returns a warning if the claim will not get data that the
+/// Admits a new claim, and gives it the default class. Returns a warning if the claim will not get data that the
 /// user may expect.
 ///
 /// # Errors
-/// 422 for a class that retains volumes while not all nodes honour that.
+/// When the node stops.
 pub(super) async fn admit(api: &ApiState, target: &Target, new: &mut Value) -> Result<Option<String>, Status> {
-    if *target.resource == STORAGE_CLASSES && new["reclaimPolicy"] == "Retain" {
-        let provisioner = new["provisioner"].as_str().unwrap_or_default();
-        if provisioner == PROVISIONER
-            || storage::is_local_provisioner(provisioner)
-            || storage::is_local_name(target.name())
-        {
-            may_retain(api, target, "reclaimPolicy").await?;
-        }
-    }
     if *target.resource != PERSISTENT_VOLUME_CLAIMS {
         return Ok(None);
     }
@@ -80,14 +68,6 @@ fn name_of(object: &Rendered) -> &str {
     object.value["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-async fn may_retain(api: &ApiState, target: &Target, field: &str) -> Result<(), Status> {
-    if api.backend.features().await?.has(Feature::RetainedVolumes) {
-        return Ok(());
-    }
-    let (resource, problem) = (target.resource, Problem::invalid(field, &"Retain".into(), NOT_YET));
-    Err(Status::invalid(resource.group, resource.kind_name, target.name(), &[problem]))
-}
-
 /// Whether a write to a derived PersistentVolume changes nothing but its reclaim policy, to one that skein has.
 pub(super) fn sets_only_policy(current: &Rendered, new: &Value) -> bool {
     let mut old = storable(&PERSISTENT_VOLUMES, &current.value);
@@ -99,7 +79,7 @@ pub(super) fn sets_only_policy(current: &Rendered, new: &Value) -> bool {
 /// Sets the reclaim policy of a derived PersistentVolume. It is noted on the claim, and the leader then stores the volume.
 ///
 /// # Errors
-/// 422 while not all nodes would honour `Retain`, or when the write is rejected.
+/// When the write is rejected.
 pub(super) async fn set_policy(
     api: &ApiState,
     request: &ApiRequest<'_>,
@@ -109,9 +89,6 @@ pub(super) async fn set_policy(
 ) -> Result<After, Status> {
     let Prepared { object, mut warnings, dry_run, .. } = prepared;
     let retains = object["spec"][POLICY] == "Retain";
-    if retains {
-        may_retain(api, target, &format!("spec.{POLICY}")).await?;
-    }
     let text = |field: &str| current.value["spec"]["claimRef"][field].as_str().unwrap_or_default().into();
     let claim = ApiRef { kind: PERSISTENT_VOLUME_CLAIMS.kind(), namespace: text("namespace"), name: text("name") };
     let key = api.backend.get(claim).await?.and_then(|claim| claim.key.clone());
@@ -142,8 +119,7 @@ pub(super) async fn protection(
         it if *it == NAMESPACES => (NAMESPACE_CONTENT, has_content_that_waits(api, &target.object.name).await?),
         _ => return Ok(None),
     };
-    // The leader of an earlier release would never remove it.
-    Ok((is_needed && api.backend.features().await?.has(Feature::ClaimProtection)).then_some(finalizer))
+    Ok(is_needed.then_some(finalizer))
 }
 
 async fn is_in_use(api: &ApiState, claim: &Target) -> Result<bool, Status> {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SERVICES};
 use skein_kube::status::{Problem, Status};
-use skein_model::release::Feature;
 use skein_netplan::endpoints::{Endpoints, NameIn};
 use skein_netplan::exposure::{host_ports_of, ports_of_ingress};
 use skein_netplan::ingress::{ProblemKind, Routing, is_served};
@@ -23,7 +22,7 @@ use super::state::ApiState;
 /// # Errors
 /// When the node stops.
 pub(super) async fn warnings(api_state: &ApiState, target: &Target, new: &Value) -> Result<Vec<String>, Stopped> {
-    if is_settings(target) && api_state.backend.features().await?.has(Feature::ApiAddress) {
+    if is_settings(target) {
         // Settings that cannot be read give no address.
         let api = |settings: &Value| Settings::of(settings).ok()?.api;
         let before = api_state.backend.get(target.object.clone()).await?.and_then(|stored| api(&stored.value));
@@ -42,13 +41,7 @@ pub(super) async fn warnings(api_state: &ApiState, target: &Target, new: &Value)
     }
     let services = api_state.backend.list(SERVICES.kind(), None).await?;
     let mut warnings = api_state.backend.port_warnings(target.object.clone(), new.clone()).await?;
-    let is_early = !api_state.backend.features().await?.has(Feature::IngressAnnotations);
-    warnings.extend(of_ingress(
-        (target.object.namespace.clone(), target.object.name.clone()),
-        new,
-        &services,
-        is_early,
-    ));
+    warnings.extend(of_ingress((target.object.namespace.clone(), target.object.name.clone()), new, &services));
     Ok(warnings)
 }
 
@@ -80,7 +73,7 @@ pub(super) fn is_ours(ingress: &Value, classes: &[Arc<Rendered>]) -> bool {
     is_served(ingress, named)
 }
 
-fn of_ingress(name: NameIn, ingress: &Value, services: &[Arc<Rendered>], is_early: bool) -> Vec<String> {
+fn of_ingress(name: NameIn, ingress: &Value, services: &[Arc<Rendered>]) -> Vec<String> {
     let (mut endpoints, mut warnings, wanted) = (Endpoints::default(), Vec::new(), ports_of_ingress(ingress));
     for service in services {
         let (other, spec) = (name_of(&service.value), ServiceSpec::of(&service.value));
@@ -94,9 +87,7 @@ fn of_ingress(name: NameIn, ingress: &Value, services: &[Arc<Rendered>], is_earl
             endpoints.service(&other, Some(spec));
         }
     }
-    let since_annotations = is_early.then(|| name.clone()).into_iter().collect();
-    let unchanged = skein_netplan::ingress::Unchanged { since_annotations, ..Default::default() };
-    let routing = Routing::with_unchanged([(name, ingress)], &endpoints, &unchanged);
+    let routing = Routing::of([(name, ingress)], &endpoints);
     let problems = routing.problems.into_iter().map(|(_, problem)| problem);
     warnings.extend(problems.filter(|problem| problem.kind != ProblemKind::NoService).map(|problem| problem.message));
     warnings

@@ -53,7 +53,6 @@ pub mod streams;
 pub mod table;
 mod tenancy;
 mod token_secrets;
-mod too_early;
 mod unread;
 pub mod usage;
 mod volume_replicas;

@@ -1,11 +1,10 @@
 //! Logs across peers: a byte stream of its own to the peer that runs the pod. The caller finds that peer.
 //!
-//! The header is `{"log": {...}}` ([`LogRequest`]). The answer is one line of JSON, `{}` or `{"missing": why}` or
-//! `{"failed": why}`, and then the log as it is, until the stream ends.
+//! The header is `{"log": {...}}` ([`LogRequest`]). The response is one line of JSON: `{"missing": reason}`, `{"failed": reason}`,
+//! or `{"framed": true}` and then the log.
 //!
-//! A stream that breaks may look like one that has ended. So a requester adds `"framed": true`, and a node that knows that word repeats
-//! it in its first line. The log then comes in frames: a length in four bytes, big-endian, and as many bytes. A length of 0 is the end,
-//! and any other end is an error. Earlier releases pass over the word, so with them a broken log still looks whole.
+//! A stream that breaks may look like one that has ended, so the log comes in frames: a length in four bytes, big-endian, and as many
+//! bytes. A length of 0 is the end, and any other end is an error. Both sides send `"framed": true`, without which 0.6 uses no frames.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use skein_gossip::NodeId;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::Semaphore;
-use tokio_util::io::ReaderStream;
 
 use super::backend::{Backend, LogError, LogRequest, LogSource, LogStream, PeerStream};
 use super::logs;
@@ -88,8 +86,7 @@ async fn ask(backend: &dyn Backend, peer: NodeId, request: LogRequest) -> Result
     match serde_json::from_slice(&line) {
         Ok(FirstLine { missing: Some(why), .. }) => Err(LogError::NotFound(why)),
         Ok(FirstLine { failed: Some(why), .. }) => Err(LogError::Unavailable(why)),
-        Ok(FirstLine { framed: true, .. }) => Ok(frames(stream)),
-        Ok(_) => Ok(ReaderStream::with_capacity(stream, CHUNK_BYTES).boxed()),
+        Ok(_) => Ok(frames(stream)),
         Err(error) => Err(unavailable(format!("it gave an invalid response: {error}"))),
     }
 }
@@ -129,8 +126,8 @@ impl LogServer {
     /// Serves one stream that a peer opened, until the log ends or the peer goes away. `false`: the header asks for
     /// something else or is nonsense, and the stream was closed.
     pub async fn serve(&self, mut stream: PeerStream, header: &[u8]) -> bool {
-        let Asked { request, framed } = match serde_json::from_slice::<Header>(header) {
-            Ok(Header { log }) if header.len() <= HEADER_LIMIT => log,
+        let request = match serde_json::from_slice::<Header>(header) {
+            Ok(Header { log }) if header.len() <= HEADER_LIMIT => log.request,
             _ => return false,
         };
         let opened = match self.room.try_acquire() {
@@ -138,7 +135,7 @@ impl LogServer {
             Err(_) => Err(LogError::Unavailable("too many logs are read on this node now; try again".into())),
         };
         let first = match &opened {
-            Ok(_) => FirstLine { framed, ..FirstLine::default() },
+            Ok(_) => FirstLine { framed: true, ..FirstLine::default() },
             Err(LogError::NotFound(why)) => FirstLine { missing: Some(why.clone()), ..FirstLine::default() },
             Err(LogError::Unavailable(why)) => FirstLine { failed: Some(why.clone()), ..FirstLine::default() },
         };
@@ -147,7 +144,7 @@ impl LogServer {
         if stream.write_all(&line).await.is_ok()
             && let Ok((_permit, log)) = opened
         {
-            copy(log, &mut stream, framed).await;
+            copy(log, &mut stream).await;
         }
         let _ = stream.shutdown().await;
         true
@@ -156,7 +153,7 @@ impl LogServer {
 
 /// Copies a log to a peer. The peer sends nothing, so any completed read means it disconnected. Without this check, a
 /// silent log would be followed forever.
-async fn copy(mut log: LogStream, stream: &mut PeerStream, framed: bool) {
+async fn copy(mut log: LogStream, stream: &mut PeerStream) {
     let (mut from_peer, mut to_peer) = tokio::io::split(stream);
     let mut nothing = [0; 1];
     loop {
@@ -166,12 +163,9 @@ async fn copy(mut log: LogStream, stream: &mut PeerStream, framed: bool) {
         };
         let frame = |part: &[u8]| [&(part.len() as u32).to_be_bytes()[..], part].concat();
         let (bytes, is_end) = match chunk {
-            Some(Ok(chunk)) if framed => {
-                (chunk.chunks(CHUNK_BYTES).map(frame).collect::<Vec<_>>().concat().into(), false)
-            }
-            Some(Ok(chunk)) => (chunk, false),
-            None if framed => (frame(&[]).into(), true),
-            None | Some(Err(_)) => return,
+            Some(Ok(chunk)) => (chunk.chunks(CHUNK_BYTES).flat_map(frame).collect(), false),
+            None => (frame(&[]), true),
+            Some(Err(_)) => return,
         };
         let written = async {
             to_peer.write_all(&bytes).await?;
@@ -219,7 +213,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_gets_the_log_or_the_reason_why_not() {
-        assert_eq!(ask("web").await, "{}\none\ntwo\n");
+        assert_eq!(ask("web").await, "{\"framed\":true}\n\0\0\0\x04one\n\0\0\0\x04two\n\0\0\0\0");
         assert_eq!(ask("db").await, "{\"missing\":\"no container db\"}\n");
     }
 

@@ -12,7 +12,6 @@ use skein_kube::status::{self, Problem, Status};
 use skein_kube::structure::FieldValidation;
 use skein_kube::time::rfc3339;
 use skein_model::objects::terminating::{FOREGROUND, ORPHAN, set_finalizers};
-use skein_model::release::Feature;
 use skein_model::request::{WriteOp, grace};
 use skein_model::slot::{SLOT_KIND, is_workload};
 use skein_values::kind::IMMORTAL_NAMESPACES;
@@ -102,17 +101,10 @@ pub(super) async fn remove(
         Propagation::Foreground | Propagation::Orphan => dependents(api, current, &key).await?,
     };
     let mut warnings = Vec::new();
-    // The leader of an earlier release collects nothing outside namespaces.
-    let can_wait = key.namespace().is_some() || api.backend.features().await?.has(Feature::ClusterOwners);
     if options.propagation == Propagation::Orphan {
         for dependent in dependents.iter().filter(|_| !options.dry_run) {
             disown(api, asked, dependent, current).await?;
         }
-    } else if !dependents.is_empty() && !can_wait {
-        let count = dependents.len();
-        warnings.push(format!(
-            "propagationPolicy: the {count} objects that name this one as their owner are deleted after it, not before"
-        ));
     }
     let is_slot = key.kind().as_str() == SLOT_KIND;
     let asks_leader = options.propagation != Propagation::Background
@@ -120,9 +112,8 @@ pub(super) async fn remove(
             .iter()
             .any(|it| it.stored_kind == target.resource.stored_kind)
         && has_custom_kinds(api).await?;
-    let goes_last = options.propagation == Propagation::Foreground
-        && can_wait
-        && (!dependents.is_empty() || is_workload(&key) || asks_leader);
+    let goes_last =
+        options.propagation == Propagation::Foreground && (!dependents.is_empty() || is_workload(&key) || asks_leader);
     let protection = claims::protection(api, target, current).await?;
     let mut finalizers = finalizers_for(current, goes_last, options.propagation, protection);
     if asks_leader && options.propagation == Propagation::Orphan && !finalizers.iter().any(|known| known == ORPHAN) {
@@ -137,7 +128,7 @@ pub(super) async fn remove(
     let reply = if is_slot {
         // Its finalizers hold it from here on, also if the write that added them was cut short.
         warnings.extend(write_record(api, asked, target, current, None).await?);
-        let mut edits = pod::out_of_slot(current, &key, options, api.backend.features().await?);
+        let mut edits = pod::out_of_slot(current, &key, options);
         if let Some(seconds) = options.grace_period_seconds {
             let known = api.backend.authored(target.object.clone()).await?;
             let leaves = known.map(|(_, authored)| authored.leaves).unwrap_or_default();
@@ -214,7 +205,7 @@ async fn give_grace(
         return Ok(if_heads);
     }
     let mut edits = options.grace_period_seconds.map(|seconds| grace::of_pod(seconds, now_ms())).unwrap_or_default();
-    edits.extend(pod::eviction(current, options, api.backend.features().await?));
+    edits.extend(pod::eviction(current, options));
     if edits.is_empty() {
         return Ok(if_heads);
     }
@@ -441,7 +432,7 @@ async fn mark_deleted(
     let gets_less = options.grace_period_seconds.zip(has_s).is_some_and(|(seconds, has_s)| u64::from(seconds) < has_s);
     if !metadata["deletionTimestamp"].is_string() || gets_less {
         edits.extend(grace::of_pod(given_s(target, current, options), now_ms()));
-        edits.extend(pod::eviction(current, options, api.backend.features().await?));
+        edits.extend(pod::eviction(current, options));
     }
     if metadata["finalizers"] != json!(finalizers) {
         edits.push(set_finalizers(&finalizers));

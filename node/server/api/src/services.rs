@@ -29,7 +29,6 @@ pub(super) async fn admit(
     new: &mut Value,
 ) -> Result<Vec<String>, Status> {
     exposure::check_settings(target, new)?;
-    super::too_early::check(api, target, current.map(|current| &*current.value), new).await?;
     let mut warnings = exposure::warnings(api, target, new).await?;
     if *target.resource != SERVICES {
         return Ok(warnings);

@@ -17,7 +17,6 @@ use skein_kube::status::{Problem, Status};
 use skein_model::devices::is_written;
 use skein_model::objects::pod::readiness;
 use skein_model::objects::quantity::Quantity;
-use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 use skein_model::slot::SLOT_KIND;
 
@@ -109,7 +108,7 @@ async fn keep(
     let (old, new) = (stored(&current.value["status"]), stored(&status));
     let has_resources = is_node && old != new;
     if has_resources {
-        check_resources(api, target, &new).await?;
+        check_resources(target, &new)?;
     }
     if target.resource.kind_name == "Pod" && current.value["spec"]["readinessGates"][0].is_object() {
         let options = asked.write_options()?;
@@ -164,11 +163,8 @@ fn written_resources(status: &Value) -> Value {
     if all.is_empty() { json!({}) } else { json!({"status": {"capacity": all}}) }
 }
 
-async fn check_resources(api: &ApiState, target: &Target, stored: &Value) -> Result<(), Status> {
+fn check_resources(target: &Target, stored: &Value) -> Result<(), Status> {
     let mut problems = Vec::new();
-    if !api.backend.features().await?.has(Feature::Devices) {
-        problems.push(Problem::forbidden("status.capacity", "extended resources need all nodes upgraded"));
-    }
     for (name, amount) in stored["status"]["capacity"].as_object().into_iter().flatten() {
         let is_amount = amount.is_u64()
             || amount.as_str().is_some_and(|text| text.parse::<Quantity>().is_ok() && !text.starts_with('-'));

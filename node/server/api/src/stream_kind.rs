@@ -3,10 +3,10 @@
 //! Logs, sessions and other bulk data do not pass through the core: each gets a stream of its own, which begins with a header.
 //!
 //! 1. The start of the header names the kind. It never changes, because released nodes send and expect it. A protocol that changes
-//!    incompatibly is a new kind, with the release that brings it.
+//!    incompatibly is a new kind.
 //! 2. A node that does not serve a kind answers with the one byte [`UNSUPPORTED`]. Machines are upgraded one by one, and a stream that
-//!    is merely closed looks like a broken link, so the user would try again instead of upgrading. Releases 1 and 2 still close it.
-//! 3. No kind's own answer begins with that byte. So a supported stream needs no handshake, and older requesters see no difference.
+//!    is merely closed looks like a broken link, so the user would try again instead of upgrading.
+//! 3. No kind's own answer begins with that byte. So a supported stream needs no handshake.
 
 use std::io;
 use std::pin::Pin;
@@ -21,73 +21,73 @@ pub const UNSUPPORTED: u8 = 0xff;
 
 /// Makes the enum and its table from one list, so that no kind lacks a row.
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $kind:ident: $header:literal, $since:literal;)*) => {
+    ($($(#[$doc:meta])* $kind:ident: $header:literal;)*) => {
         /// What a stream is for.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum StreamKind {
             $($(#[$doc])* $kind,)*
         }
 
-        /// Each kind, the start of its header, and the release that brought it.
-        const KINDS: &[(StreamKind, &str, u32)] = &[$((StreamKind::$kind, $header, $since),)*];
+        /// Each kind and the start of its header.
+        const KINDS: &[(StreamKind, &str)] = &[$((StreamKind::$kind, $header),)*];
     };
 }
 
 kinds! {
     /// Reads a container's log.
-    Log: r#"{"log":"#, 1;
+    Log: r#"{"log":"#;
     /// `exec`, `attach` or `port-forward`.
-    Session: r#"{"session":{}}"#, 1;
+    Session: r#"{"session":{}}"#;
     /// Queries a node's resource usage.
-    Usage: r#"{"usage":{}}"#, 1;
+    Usage: r#"{"usage":{}}"#;
     /// Fetches the cluster's keys.
-    Keys: r#"{"keys":"#, 1;
+    Keys: r#"{"keys":"#;
     /// Reads a volume for a backup.
-    Volume: "backup-volume ", 2;
+    Volume: "backup-volume ";
     /// Asks a peer for the deleted objects that it keeps.
-    Trash: "deleted-objects", 3;
+    Trash: "deleted-objects";
     /// Brings a restored folder to the node that is to keep it.
-    Restore: "restore-volume ", 3;
+    Restore: "restore-volume ";
     /// Asks a peer for the data of deleted claims.
-    ClaimData: "claim-data", 3;
+    ClaimData: "claim-data";
     /// Asks a peer whether its disk has what this node has.
-    Sync: "confirm-state", 3;
+    Sync: "confirm-state";
     /// Asks a peer for a day's graphs.
-    Graphs: "usage-graphs", 3;
+    Graphs: "usage-graphs";
     /// Carries the pod network's sealed packets to a far peer that no UDP reaches.
-    Tunnel: "tunnel-packets", 3;
+    Tunnel: "tunnel-packets";
     /// Asks a peer about images, or for a layer.
-    Images: "share-images", 3;
+    Images: "share-images";
     /// Asks for forecasts of losses, or for a peer's part in a drill.
-    Drill: "drill-request", 3;
+    Drill: "drill-request";
     /// Asks a peer what its wall clock shows.
-    Clock: "wall-clock", 4;
+    Clock: "wall-clock";
     /// Asks a peer how much data claims have, and whether it could convert one.
-    ClaimUse: "claim-use", 4;
+    ClaimUse: "claim-use";
     /// Asks a peer of which removed containers it keeps the last lines.
-    EndedLogs: "ended-logs", 5;
+    EndedLogs: "ended-logs";
     /// Asks a peer for its part of a week's graphs and marks.
-    Record: "week-record", 5;
+    Record: "week-record";
     /// Asks a peer how full its claims are, for the kubelet's metrics.
-    VolumeStats: "volume-stats", 5;
+    VolumeStats: "volume-stats";
     /// Asks the other one of two machines to try a new witness.
-    Witness: "witness-trial", 5;
+    Witness: "witness-trial";
     /// Has a peer lead the snapshots before an update, or take its part of them.
-    Snapshots: "update-snapshots", 5;
+    Snapshots: "update-snapshots";
     /// Asks a peer about its paths, its ports and its Docker, for a Compose plan.
-    HostFacts: "host-facts", 6;
+    HostFacts: "host-facts";
 }
 
 impl StreamKind {
     /// Every kind that this build knows.
     pub fn all() -> impl Iterator<Item = StreamKind> {
-        KINDS.iter().map(|(kind, ..)| *kind)
+        KINDS.iter().map(|(kind, _)| *kind)
     }
 
     /// The kind that a header names; `None` if this build knows none such.
     #[must_use]
     pub fn of(header: &[u8]) -> Option<StreamKind> {
-        KINDS.iter().find(|(_, start, _)| header.starts_with(start.as_bytes())).map(|(kind, ..)| *kind)
+        KINDS.iter().find(|(_, start)| header.starts_with(start.as_bytes())).map(|(kind, _)| *kind)
     }
 
     /// The start of its header; all of it, for a kind without parameters.
@@ -95,17 +95,11 @@ impl StreamKind {
     pub const fn header(self) -> &'static str {
         KINDS[self as usize].1
     }
-
-    /// The first release that serves it.
-    #[must_use]
-    pub const fn since(self) -> u32 {
-        KINDS[self as usize].2
-    }
 }
 
 /// A peer answered [`UNSUPPORTED`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("its skein is too old for this request, which came with release {}; upgrade that node", .0.since())]
+#[error("its skein is too old for this request; upgrade that node")]
 pub struct Unsupported(pub StreamKind);
 
 /// Answers a stream of a kind that this node does not serve.
@@ -163,16 +157,14 @@ impl<G: Unpin> AsyncWrite for Requested<G> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use skein_model::release::SUPPORTED_RELEASE;
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
 
     #[test]
-    fn each_kind_is_found_by_its_header_and_belongs_to_a_release_of_this_build() {
-        for &(kind, ..) in KINDS {
+    fn each_kind_is_found_by_its_header() {
+        for &(kind, _) in KINDS {
             assert_eq!(StreamKind::of(kind.header().as_bytes()), Some(kind));
-            assert!(kind.since() <= SUPPORTED_RELEASE, "{kind:?}");
         }
         assert_eq!(StreamKind::of(br#"{"log":{"uid":"u"}}"#), Some(StreamKind::Log));
         assert_eq!([&b""[..], br#"{"image":{}}"#].map(StreamKind::of), [None, None]);
@@ -183,10 +175,7 @@ mod tests {
         let (ours, theirs) = tokio::io::duplex(8);
         refuse(Box::pin(theirs)).await;
         let error = Requested::new(Box::pin(ours), StreamKind::Volume, ()).read_u8().await.unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "its skein is too old for this request, which came with release 2; upgrade that node"
-        );
+        assert_eq!(error.to_string(), "its skein is too old for this request; upgrade that node");
     }
 
     #[tokio::test]

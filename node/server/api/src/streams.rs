@@ -18,7 +18,6 @@ use skein_kube::authorize::Action;
 use skein_kube::query::Query;
 use skein_kube::resource::{PODS, Subresource};
 use skein_kube::status::Status;
-use skein_model::release::Feature;
 use skein_runtime::{ExecOptions, SessionError, StdStreams};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
@@ -136,21 +135,12 @@ async fn admit(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, part: Subres
 /// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.
 async fn permit_extras(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, kind: &SessionKind) -> Result<(), Status> {
     let user = match kind {
-        SessionKind::ExecWith { options, .. }
-            if options.builtin && !api.backend.features().await?.has(Feature::BuiltinCommands) =>
-        {
-            return Err(Status::bad_request("builtin needs all nodes upgraded; skein peers shows their versions"));
-        }
         // The engine acts as root.
         SessionKind::ExecWith { options, .. } if options.builtin => Some("root"),
         SessionKind::ExecWith { options, .. } => options.user.as_deref(),
         SessionKind::Held { .. } => None,
         _ => return Ok(()),
     };
-    if !api.backend.features().await?.has(Feature::ExecOptions) {
-        let why = "user, workdir, env, detach and held need all nodes upgraded; skein peers shows their versions";
-        return Err(Status::bad_request(why));
-    }
     let Some(user) = user else { return Ok(()) };
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or("default");
     let creates =

@@ -15,7 +15,7 @@ use super::ClusterSecrets;
 
 /// The issuer and default audience: the API's in-cluster URL.
 pub const API_AUDIENCE: &str = "https://kubernetes.default.svc.cluster.local";
-/// The audience of dashboard sessions. Earlier releases reject it, as they could not tell whether a session was revoked.
+/// The audience of dashboard sessions.
 pub const SESSION_AUDIENCE: &str = "skein.dev/dashboard";
 /// The longest token that is read, in bytes.
 const MAX_TOKEN_BYTES: usize = 8 << 10;

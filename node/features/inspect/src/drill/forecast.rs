@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_api::state::now_ms;
-use skein_api::stream_kind::StreamKind;
 use skein_control::controllers::drill::{self as control, Cause, Loss};
 use skein_control::view::View;
 use skein_core::node::Node;
@@ -266,9 +265,6 @@ fn firsts(all: &[Forecast]) -> Vec<Forecast> {
 /// What the loss of one machine would do, and the other machines that run pods; or why it may not be cut off.
 fn predict(drill: &control::Drill, machine: &str) -> Result<(Forecast, Loss, Vec<NodeId>), String> {
     let view = drill.view();
-    if view.release.number < StreamKind::Drill.since() {
-        return Err("a drill needs this release of skein on all machines; upgrade them first".to_owned());
-    }
     if let Some(obstacle) = drill.obstacle() {
         return Err(format!("no drill now: {obstacle}"));
     }

@@ -11,7 +11,6 @@ use ipnet::Ipv4Net;
 use skein_gossip::NodeId;
 use skein_handle::members::status_of;
 use skein_model::paths::Route;
-use skein_model::release::Feature;
 use skein_network::drill::links::{self as filter, Senders};
 use skein_status::drill::{Drill, Links, Prediction};
 use tokio::time::sleep;
@@ -74,12 +73,7 @@ pub(super) async fn begin(
     mut links: Links,
     seconds: u64,
 ) -> Result<Drill, Error> {
-    let (alive, features) = query(&inspector.handle.core, |node, _| (node.alive().clone(), node.features())).await?;
-    if !features.has(if links.no_detour { Feature::DrillsWithoutDetour } else { Feature::Detours }) {
-        return Err(Error::Refused(
-            "a drill of links needs this release of skein on all machines; upgrade them first".to_owned(),
-        ));
-    }
+    let alive = query(&inspector.handle.core, |node, _| node.alive().clone()).await?;
     if links.from.is_empty() {
         let others = members.iter().filter(|(name, id)| alive.contains(id) && !links.machines.contains(name));
         links.from = others.map(|(name, _)| name.clone()).collect();

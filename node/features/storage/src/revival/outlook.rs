@@ -9,7 +9,6 @@ use skein_handle::peer_calls::CallError;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::revival::{Entries, Former};
 use skein_model::objects::volume_claim::{VOLUME_KIND, volume_name};
-use skein_model::release::Feature;
 
 use super::{Members, error, stopped};
 use crate::Storage;
@@ -48,8 +47,8 @@ fn largest(entries: &Entries) -> Option<u64> {
 impl Storage {
     pub(crate) async fn outlook_of(&self, claim: Former) -> Result<Outlook, DataError> {
         let known = claim.clone();
-        let looked = self.handle.query(move |node, _| (place_of(node, &known), Members::of(node), node.features()));
-        let (place, members, features) = looked.await.map_err(stopped)?;
+        let looked = self.handle.query(move |node, _| (place_of(node, &known), Members::of(node)));
+        let (place, members) = looked.await.map_err(stopped)?;
         let nodes: Vec<NodeId> = match place {
             DataLocation::Volume(name) => return Ok(Outlook::Retained(name)),
             DataLocation::Nodes(nodes) if nodes.is_empty() => return Ok(Outlook::NoData),
@@ -71,9 +70,6 @@ impl Storage {
         let (_, silent) = self.query_trashes(nodes.clone(), &Request::Find(keys.clone())).await;
         if let Some((node, _)) = silent.first() {
             return Err(unreachable(node));
-        }
-        if !features.has(Feature::DataSwap) {
-            return Ok(Outlook::Trash(None));
         }
         let (entries, failures) = self.query_trashes(nodes.clone(), &Request::CheckDisplace(keys.clone())).await;
         for (node, failure) in failures {

@@ -12,7 +12,6 @@ use skein_model::objects::volume_claim::revival::Revived;
 use skein_model::objects::volume_claim::snapshots::project::{self, Member, Relation};
 use skein_model::objects::volume_claim::snapshots::{self, Decision, Start, Update};
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, mount_folder};
-use skein_model::release::Feature;
 use skein_model::runtime::ContainerSpec;
 use skein_model::slot::{SLOT_KIND, WORKLOAD_DEPTH};
 use skein_values::compose::PROGRAM_PREFIX;
@@ -110,9 +109,7 @@ impl Container {
         let slot = self.slot.parse::<ObjectKey>().ok();
         let workload = slot.as_ref().and_then(|slot| store.object(&slot.outermost(WORKLOAD_DEPTH)?));
         let set = slot.as_ref().and_then(|slot| store.object(&slot.owner()?));
-        if !node.features().has(Feature::Snapshots) {
-            return StartLookup::Nothing;
-        } else if workload.zip(set).is_some_and(|(workload, set)| snapshots::is_taken_back(workload, set)) {
+        if workload.zip(set).is_some_and(|(workload, set)| snapshots::is_taken_back(workload, set)) {
             return StartLookup::TakenBack;
         }
         let kind = Kind::new(VOLUME_CLAIM_KIND);
@@ -126,8 +123,7 @@ impl Container {
         let mounted = near.iter().filter(|claim| folder_of(node, claim).is_some_and(|it| self.folders.contains(&it)));
         let own = |key: &ObjectKey| Member { key: key.clone(), relation: Relation::Mounted, holder: Some(node.me()) };
         let mut claims = Vec::from_iter(mounted.map(|claim| own(claim.key())));
-        let has_projects = node.features().has(Feature::ProjectSnapshots);
-        let workload = workload.filter(|workload| has_projects && self.is_declared_by(workload));
+        let workload = workload.filter(|workload| self.is_declared_by(workload));
         let mut related = workload.map_or_else(Vec::new, |it| project::claims_of(store, it, &start.update.operation));
         related.retain(|(claim, _)| claims.iter().all(|member| member.key != *claim.key()));
         // A container that started before the cluster had these snapshots has left no note of its image. Its restart is no update.

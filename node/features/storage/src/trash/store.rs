@@ -5,7 +5,7 @@
 //! | File | Content |
 //! |---|---|
 //! | `entry.json` | its [`Entry`]. It is durable before `data` arrives, and removed after that has gone. |
-//! | `stay.json` | its [`Stay`], from the first sweep on. Version 0.3 neither writes nor minds it. |
+//! | `stay.json` | its [`Stay`], from the first sweep on. |
 //! | `data` | the folder or the copy. It comes and goes by a rename, so it is never there in part. |
 //! | `dropped` | the same while it is being deleted |
 

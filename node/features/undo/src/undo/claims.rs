@@ -25,7 +25,6 @@ use skein_kube::status::Status;
 use skein_model::objects::volume_claim::named_by;
 use skein_model::objects::volume_claim::revival::Awaited;
 use skein_model::objects::volume_claim::trash::{DISPLACED_ANNOTATION, KEEP_MS};
-use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteOp};
 use skein_model::slot::WORKLOAD_DEPTH;
 use skein_storage::data::{DeletedClaim, Outlook};
@@ -47,31 +46,6 @@ struct User {
 }
 
 impl Undo {
-    pub(super) async fn is_upgraded(&self) -> Result<bool, Status> {
-        Ok(self.api.backend.features().await?.has(Feature::DataSwap))
-    }
-
-    /// A node of version 0.3 honours neither rule 1 nor rule 2. So until then an undo deletes no claim in its way, and only waits for
-    /// those that are being deleted.
-    pub(super) async fn wait_instead_before_upgrade(&self, plan: &mut Plan) -> Result<(), Status> {
-        if self.is_upgraded().await? {
-            return Ok(());
-        }
-        for mut step in std::mem::take(&mut plan.steps) {
-            if !step.name.is_claim() {
-                plan.steps.push(step);
-                continue;
-            } else if plan.displaces(&step) {
-                let why = "its name is in use again; delete that claim first, or upgrade all nodes to version 0.4";
-                plan.missing.push(format!("{}: {why}", step.name));
-                continue;
-            }
-            plan.terminating.extend(step.replaces.take().map(|_| step.name.clone()));
-            plan.steps.push(step);
-        }
-        Ok(())
-    }
-
     /// Says what becomes of the data of the claims that the plan ends, and takes the steps out of it that rule 1 forbids.
     pub(super) async fn check_volumes(&self, view: &View, plan: &mut Plan) -> Vec<EndedVolume> {
         let data = &self.service.data;
@@ -231,9 +205,6 @@ impl Undo {
 
     /// Rule 1.
     pub(super) async fn mark_displaced(&self, plan: &Plan) -> Result<(), Status> {
-        if !self.is_upgraded().await? {
-            return Ok(());
-        }
         let mut annotation = "metadata.annotations".to_owned();
         path::push_field(&mut annotation, DISPLACED_ANNOTATION);
         for volume in &plan.volumes {
@@ -258,7 +229,7 @@ impl Undo {
     pub(super) async fn make_way(&self, prepared: &Prepared, is_meant: fn(&Step) -> bool) -> Result<(), Status> {
         let Prepared { plan, makers, bare_pods, .. } = prepared;
         let returning: Vec<&Step> = plan.steps.iter().filter(|step| is_meant(step)).collect();
-        if returning.is_empty() || !self.is_upgraded().await? {
+        if returning.is_empty() {
             return Ok(());
         }
         for step in &returning {

@@ -52,9 +52,6 @@ impl Undo {
         }
         let absent = || Status::new(404, "NotFound", format!("there is no {name}; skein volume ls lists them"));
         let claim = view.history.to_convert(&name).filter(|claim| view.may_read(claim)).ok_or_else(absent)?;
-        if !self.is_upgraded().await? {
-            return Err(refusal(&name, "that needs version 0.4 on all machines; skein status lists the others"));
-        }
         let form = self.form_of(&class).await?.ok_or_else(|| {
             refusal(&name, format!("skein makes no volumes of the class \"{class}\"; name local or copies"))
         })?;

@@ -66,9 +66,6 @@ impl Undo {
         let claims = request.claims.into_iter();
         let names = Vec::from_iter(claims.map(|(namespace, name)| Name { kind: kind.clone(), namespace, name }));
         let refusal = |why: &str| Status::new(422, "Invalid", format!("no volume is replaced: {why}"));
-        if !self.is_upgraded().await? {
-            return Err(refusal("that needs version 0.4 on all machines; skein status lists the others"));
-        }
         let view = self.view().await?;
         let mut plan = Plan::default();
         for name in &names {

@@ -143,7 +143,6 @@ impl Undo {
         warnings.extend(self.warning_of_shared_name(subject.operation));
         self.request.id.get_or_insert_with(|| subject.item.id.clone());
         self.session.undoes = Some(subject.item.id.clone());
-        self.wait_instead_before_upgrade(&mut plan).await?;
         let mut refused = Vec::new();
         for step in std::mem::take(&mut plan.steps) {
             // Volumes come before claims, so a claim is checked against those that can return.
@@ -250,9 +249,6 @@ impl Undo {
     /// place, but its workload can return without it.
     async fn check_images(&self, plan: &mut Plan, operation: &Operation) -> Result<BTreeMap<Name, Edit>, Status> {
         let mut notes = BTreeMap::new();
-        if !self.is_upgraded().await? {
-            return Ok(notes);
-        }
         for step in plan.steps.iter().filter(|step| step.name.rank() == Rank::Workload && step.starts_pods()) {
             let ran = self.service.images.ran(step.key.to_string(), operation.stamp.millis()).await;
             let (earlier, gone) = ran.map_err(|error| Status::unavailable(error.to_string(), 5))?;

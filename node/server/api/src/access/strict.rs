@@ -9,7 +9,6 @@ use skein_kube::authorize::{User, account_of};
 use skein_kube::resource::{PODS, SERVICE_ACCOUNTS};
 use skein_kube::status::{Problem, Status};
 use skein_model::consistency::{self, ANNOTATION, AccountConsistency, Consistency, LOCAL, MAJORITY};
-use skein_model::release::Feature;
 use skein_model::request::{Durability, WriteError, WriteOp, WriteRequest};
 
 use super::credential::{Credential, RECHECK_INTERVAL};
@@ -95,11 +94,11 @@ async fn is_by_stateful_pod(api: &ApiState, call: &Call) -> Result<bool, Status>
     Ok(api.backend.get(pod).await?.is_some_and(|pod| consistency::is_stateful(&pod.value)))
 }
 
-/// Checks the annotation of an account that is written. Returns a warning if it has no effect yet.
+/// Checks the annotation of an account that is written. Returns a warning if it has no effect.
 ///
 /// # Errors
 /// 422 for a value that means nothing.
-pub(crate) async fn admit(api: &ApiState, target: &Target, object: &Value) -> Result<Option<String>, Status> {
+pub(crate) fn admit(target: &Target, object: &Value) -> Result<Option<String>, Status> {
     let value = &object["metadata"]["annotations"][ANNOTATION];
     if value.is_null() {
         return Ok(None);
@@ -112,6 +111,5 @@ pub(crate) async fn admit(api: &ApiState, target: &Target, object: &Value) -> Re
         let problem = Problem::invalid(format!("metadata.annotations[{ANNOTATION}]"), value, &why);
         return Err(Status::invalid("", SERVICE_ACCOUNTS.kind_name, target.name(), &[problem]));
     }
-    let is_early = !api.backend.features().await?.has(Feature::StrictAccounts);
-    Ok(is_early.then(|| format!("the annotation {ANNOTATION} takes effect once all nodes are upgraded")))
+    Ok(None)
 }

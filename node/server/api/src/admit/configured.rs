@@ -10,7 +10,6 @@ use skein_kube::resource::{
     self, API_SERVICES, MUTATING_WEBHOOK_CONFIGURATIONS, Resource, VALIDATING_WEBHOOK_CONFIGURATIONS,
 };
 use skein_kube::status::Status;
-use skein_model::release::Feature;
 use skein_values::extension::ACTIVE_ANNOTATION;
 use skein_values::json::elements;
 
@@ -90,8 +89,8 @@ async fn hooks(backend: &dyn Backend, resource: &Resource) -> Result<Vec<Hook>, 
         let (kind, name) = (resource.singular, text(&configuration.value["metadata"]["name"]));
         let why_inactive = (!is_active(&configuration.value)).then(|| {
             format!(
-                "the webhooks of {name} were not asked, since they were stored before all nodes could call them; once all \
-                 are upgraded, run: kubectl annotate {kind} {name} {ACTIVE_ANNOTATION}=true"
+                "the webhooks of {name} were not asked, since they were stored before this cluster called webhooks; to \
+                 activate them, run: kubectl annotate {kind} {name} {ACTIVE_ANNOTATION}=true"
             )
         });
         hooks.extend(elements(&configuration.value["webhooks"]).map(|one| Hook {
@@ -112,9 +111,8 @@ pub(crate) fn is_built_in(group: &str) -> bool {
 /// Other kinds pass, and so does what a restore brings back: it stays as active as it was.
 ///
 /// # Errors
-/// 422 if an expression does not compile, 503 for a policy that not all nodes would enforce.
-pub(crate) async fn admit(
-    api: &ApiState,
+/// 422 if an expression does not compile.
+pub(crate) fn admit(
     call: &Call,
     target: &Target,
     current: Option<&Value>,
@@ -134,18 +132,8 @@ pub(crate) async fn admit(
     if *target.resource == API_SERVICES && new["spec"]["service"].is_object() && is_built_in(group) {
         warnings.push(format!("skein serves the group {group} itself; nothing is asked of that server"));
     }
-    let is_early = !api.backend.features().await?.has(Feature::Admission);
-    let upgrade = "all nodes are upgraded; skein peers shows their versions";
-    match (matches!(target.resource.stored_kind, POLICY_KIND | BINDING_KIND), is_early) {
-        (true, true) => return Err(Status::unavailable(format!("a {kind} can be written once {upgrade}"), 0)),
-        (true, false) => {}
-        (false, true) => {
-            if let Some(annotations) = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-                annotations.remove(ACTIVE_ANNOTATION);
-            }
-            warnings.push(format!("skein stores this {kind} but does not call its server; change it once {upgrade}"));
-        }
-        (false, false) => new["metadata"]["annotations"][ACTIVE_ANNOTATION] = json!("true"),
+    if !matches!(target.resource.stored_kind, POLICY_KIND | BINDING_KIND) {
+        new["metadata"]["annotations"][ACTIVE_ANNOTATION] = json!("true");
     }
     Ok(warnings)
 }

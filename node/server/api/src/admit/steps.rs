@@ -17,7 +17,7 @@ use crate::access::{escalate, pod_account, strict};
 use crate::backend::Rendered;
 use crate::routes::{ApiRequest, Target};
 use crate::state::ApiState;
-use crate::{claims, limits, quotas, services, tenancy, token_secrets, too_early, volume_replicas};
+use crate::{claims, limits, quotas, services, tenancy, token_secrets, volume_replicas};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteKind {
@@ -49,7 +49,6 @@ enum Step {
     UserLimits,
     DockerSocket,
     MissingNetwork,
-    OlderNodes,
     TokenSecret,
     Consistency,
 }
@@ -77,7 +76,6 @@ const STEPS: &[(Step, &[WriteKind])] = &[
     (Step::UserLimits, STORED),
     (Step::DockerSocket, STORED),
     (Step::MissingNetwork, &[Create]),
-    (Step::OlderNodes, &[Create]),
     (Step::TokenSecret, &[Create]),
     (Step::Consistency, &[Create, Update, OverrideDerived]),
 ];
@@ -111,7 +109,7 @@ pub(crate) async fn admit<'s>(
             Step::ReplicatedVolumes => warnings.extend(volume_replicas::admit(api, target, current, new).await?),
             Step::Advisers => warnings.extend(advice(api, target, old, new).await?),
             Step::LimitRanges => limits::admit(api, target, current, new).await?,
-            Step::WebhookConfigurations => warnings.extend(configured::admit(api, call, target, old, new).await?),
+            Step::WebhookConfigurations => warnings.extend(configured::admit(call, target, old, new)?),
             Step::PodSecurity => pods::admit(api, call, target, old, new).await?,
             Step::PodTemplates => {
                 templates::admit(api, call, target, (old, replaced.as_ref()), new, *dry_run).await?;
@@ -123,9 +121,8 @@ pub(crate) async fn admit<'s>(
             Step::UserLimits => warnings.extend(tenancy::limits_warning(api, target, new).await?),
             Step::DockerSocket => warnings.extend(crate::socket::warning(api, target, new).await?),
             Step::MissingNetwork => warnings.extend(services::without_network(api, resource).await?),
-            Step::OlderNodes => warnings.extend(too_early::warning(api, target).await?),
             Step::TokenSecret => warnings.extend(token_secrets::warning(api, target, new).await?),
-            Step::Consistency => warnings.extend(strict::admit(api, target, new).await?),
+            Step::Consistency => warnings.extend(strict::admit(target, new)?),
         }
     }
     Ok(quota_lock)

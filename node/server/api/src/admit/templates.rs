@@ -14,7 +14,6 @@ use skein_kube::structure::FieldValidation;
 use skein_kube::{defaults, zeros};
 use skein_model::objects::admitted::{self, ANNOTATION, MAX_BYTES, Record};
 use skein_model::objects::template::template_hash;
-use skein_model::release::Feature;
 
 use super::{Attributes, Convert, Operation, Version, configured, pods};
 use crate::backend::ApiRef;
@@ -155,12 +154,6 @@ impl<'a> Creation<'a> {
             return Err(Status::new(403, "Forbidden", "a webhook has changed a label by which they are selected"));
         }
         let record = Record::new(written, &template);
-        if !self.api.backend.features().await?.has(Feature::AdmittedTemplates) {
-            let why =
-                "what admission changes in its pods takes effect at its first rollout after all nodes are upgraded";
-            self.call.warnings.add((!record.changes_nothing()).then(|| why.to_owned()).into_iter().collect());
-            return Ok(None);
-        }
         let text = record.to_text();
         if text.len() > MAX_BYTES {
             let why = format!(

@@ -18,7 +18,6 @@ use skein_kube::authorize::Action;
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
 use skein_model::custom::{self as stored, StoreError, Stored};
-use skein_model::release::Feature;
 use skein_model::request::{WriteError, WriteOp, WriteReply};
 use tokio::time::timeout;
 
@@ -165,7 +164,6 @@ impl Request<'_> {
 
     async fn store_new(&self, write: &Write<'_>, draft: Draft, dry_run: bool) -> Result<Attempt<ApiResponse>, Status> {
         let (api, kind) = (self.api, self.view.kind());
-        self.check_release().await?;
         let namespace = match self.scope() {
             Some(namespace) => Some(write::namespace(api, &namespace, |why| self.served().forbidden("", why)).await?),
             None => None,
@@ -299,18 +297,5 @@ impl Request<'_> {
             None => None,
         };
         Ok(Attempt::Done((reply, shown)))
-    }
-
-    /// Earlier releases neither decide such writes nor know such owners.
-    async fn check_release(&self) -> Result<(), Status> {
-        if !self.served().is_definitions() || self.api.backend.features().await?.has(Feature::CustomKinds) {
-            return Ok(());
-        }
-        let behind = self.api.backend.outdated_members().await?;
-        let next = if behind.is_empty() { "try again".to_owned() } else { format!("upgrade {}", behind.join(", ")) };
-        Err(Status::unavailable(
-            format!("custom resources need all nodes to have agreed on this release of skein; {next}"),
-            0,
-        ))
     }
 }

@@ -2,7 +2,6 @@
 
 use skein_crdt_state::{Edit, ObjectKey};
 use skein_kube::admission::DeleteOptions;
-use skein_model::release::{Feature, Features};
 use skein_model::slot::attempts::{self, Disruption, KeptPod, Removal};
 use skein_model::slot::{self, PLACEMENT_LEAF, Placement, place};
 
@@ -11,8 +10,8 @@ use crate::backend::Rendered;
 use crate::state::now_ms;
 
 /// The edits of a slot that end one of its pods.
-pub(super) fn out_of_slot(pod: &Rendered, key: &ObjectKey, options: &DeleteOptions, features: Features) -> Vec<Edit> {
-    if attempts::is_of_job(key) && features.has(Feature::JobAttempts) {
+pub(super) fn out_of_slot(pod: &Rendered, key: &ObjectKey, options: &DeleteOptions) -> Vec<Edit> {
+    if attempts::is_of_job(key) {
         let is_kept = pod.managers.stored().is_some_and(|slot| attempts::kept(slot).contains_key(uid_of(pod)));
         return if is_kept { vec![KeptPod::release(uid_of(pod))] } else { removal(pod, options).edits_of_job() };
     }
@@ -21,13 +20,13 @@ pub(super) fn out_of_slot(pod: &Rendered, key: &ObjectKey, options: &DeleteOptio
         // A pod that waits for a node has this placement already, and the same again would be the same pod.
         edits.insert(0, Edit::unset(PLACEMENT_LEAF));
     }
-    edits.extend(eviction(pod, options, features));
+    edits.extend(eviction(pod, options));
     edits
 }
 
 /// The note from which an evicted pod has the condition `DisruptionTarget`.
-pub(super) fn eviction(pod: &Rendered, options: &DeleteOptions, features: Features) -> Option<Edit> {
-    (options.is_eviction && features.has(Feature::JobAttempts)).then(|| removal(pod, options).edit())
+pub(super) fn eviction(pod: &Rendered, options: &DeleteOptions) -> Option<Edit> {
+    options.is_eviction.then(|| removal(pod, options).edit())
 }
 
 fn removal(pod: &Rendered, options: &DeleteOptions) -> Removal {

@@ -8,7 +8,6 @@ use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar, WriteId};
 use skein_kube::admission::{Prepared, storable};
 use skein_kube::resource::PODS;
 use skein_kube::status::{Problem, Status};
-use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 use skein_model::slot::SLOT_KIND;
 use skein_model::slot::own::{self, LISTS, MAPS};
@@ -60,10 +59,6 @@ pub(super) async fn update(
     }
     let mut changed = with_metadata(current, &after);
     let mut edits = own::changes(&before, &after);
-    let is_early = !api.backend.features().await?.has(Feature::PodMetadata);
-    if is_early {
-        edits = as_earlier_releases_store(target, current, edits)?;
-    }
     let is_unchanged = edits.is_empty() && (notes.is_empty() || current.key.is_none());
     let notes: Vec<Edit> = notes.into_iter().filter(|note| edits.iter().all(|edit| edit.path != note.path)).collect();
     edits.extend(notes);
@@ -75,7 +70,7 @@ pub(super) async fn update(
         return Ok(After { object: changed, warnings });
     }
     if let Some(key) = current.key.clone() {
-        if let Some(slot) = current.managers.stored().filter(|_| !is_early) {
+        if let Some(slot) = current.managers.stored() {
             edits = own::stored(slot, uid_of(current), edits);
         }
         warnings.extend(send_as(api, asked, target, WriteOp::Edit { key, edits, if_heads }, operation).await?.warnings);
@@ -130,19 +125,6 @@ fn record_write(
         Some(key) => WriteOp::Edit { key, edits, if_heads },
         None => WriteOp::Create { name: terminating_pod::name(&slot, uid_of(pod)).ok_or_else(gone)?, edits },
     })
-}
-
-/// Earlier releases keep labels and annotations for the whole slot, and nothing else.
-fn as_earlier_releases_store(target: &Target, pod: &Rendered, edits: Vec<Edit>) -> Result<Vec<Edit>, Status> {
-    let convert = |edit: Edit| {
-        let is_stored = pod.managers.stored().is_some_and(|slot| slot.leaf(&edit.path).is_some());
-        match edit.value {
-            Some(Scalar::Str(_)) if pod.key.is_some() => Ok(edit),
-            Some(Scalar::Null) if is_stored => Ok(Edit::unset(&edit.path)),
-            _ => Err(forbidden(target, &edit.path, "this change of a pod can be kept once all nodes are upgraded")),
-        }
-    };
-    edits.into_iter().map(convert).collect()
 }
 
 fn with_metadata(pod: &Rendered, metadata: &Value) -> Rendered {

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use serde_json::Value;
-use skein_crdt_state::{Edit, LeafPath, ObjectKey, Operation};
+use skein_crdt_state::{LeafPath, ObjectKey, Operation};
 use skein_kube::admission::{Prepared, storable};
 use skein_kube::apply::{release, retained};
 use skein_kube::resource::{DEPLOYMENTS, PODS};
 use skein_kube::status::Status;
 use skein_model::conflicts::grants;
 use skein_model::objects::workload::REVISION_ANNOTATION;
-use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 
 use super::submit::{check_state_limit, edits, edits_of, manager, send_as};
@@ -85,7 +84,7 @@ pub async fn update(
         None => edits(api, target, Some(key.clone()), resource.kind(), old, new.clone()).await?,
     };
     let retained = authored.as_ref().map(|authored| retained::notes(resource, authored, (&edits, &new), &untouched));
-    edits.extend(if_supported(api, retained.unwrap_or_default()).await?);
+    edits.extend(retained.into_iter().flatten());
     edits.extend(unbound);
     if operation == Operation::Update
         && !untouched.is_empty()
@@ -118,12 +117,6 @@ pub async fn update(
     let after = after.map(|after| with_revision(after, revision));
     warnings.extend(reply.warnings);
     Ok(After { object: after.or(foreseen).unwrap_or_else(unchanged), warnings })
-}
-
-/// The notes of retained fields, or none while some node's release lacks that note.
-async fn if_supported(api: &ApiState, retained: Vec<Edit>) -> Result<Vec<Edit>, Status> {
-    let is_supported = retained.is_empty() || api.backend.features().await?.has(Feature::RetainedFields);
-    Ok(if is_supported { retained } else { Vec::new() })
 }
 
 /// The revision that the response to a Deployment's update shows: the written one, or else the earlier one. In Kubernetes a controller
