@@ -163,7 +163,7 @@ mod tests {
     fn kinds_and_remedies_of_a_later_release_are_read() {
         let trouble = json!({
             "id": "a", "kind": "later", "level": "error", "title": "", "detail": "", "advice": "", "command": "skein later",
-            "remedy": {"action": "later", "argument": 1},
+            "remedy": {"action": "later", "argument": 1}, "ingresses": [], "effects": 0,
         });
         let trouble: Trouble = serde_json::from_value(trouble).expect("it is readable");
         assert_eq!((trouble.kind, trouble.remedy), (TroubleKind::Unknown, Remedy::None));

@@ -39,7 +39,7 @@ impl Side {
     fn lose(&mut self, name: &str) {
         let machine = json!({
             "name": name, "role": "member", "reachable": false, "ready": false, "cordoned": false,
-            "api": "", "version": "", "pods": 0,
+            "api": "", "version": "", "pods": 0, "architecture": "",
         });
         self.status.machines.push(serde_json::from_value(machine).unwrap());
     }
