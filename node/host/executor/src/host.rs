@@ -62,7 +62,6 @@ async fn fetch(cx: Context<'_>, machine: &str, query: &HostQuery) -> Result<Host
     let response = async { Ok::<FactsResponse, Error>(serde_json::from_value(cx.post(FACTS_PATH, &request?).await?)?) };
     match response.await {
         Ok(FactsResponse::Facts(facts)) => Ok(facts),
-        Ok(FactsResponse::Unsupported) => Err(NoFacts::Unavailable(Error::failed("it does not support the request"))),
         Err(error) => Err(match error.kind {
             ErrorKind::Status(403) => NoFacts::Forbidden,
             _ => NoFacts::Unavailable(error),

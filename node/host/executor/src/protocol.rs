@@ -104,6 +104,4 @@ pub struct FactsRequest {
 #[serde(rename_all = "camelCase")]
 pub enum FactsResponse {
     Facts(HostFacts),
-    /// The machine runs an earlier release.
-    Unsupported,
 }
