@@ -1,6 +1,7 @@
 //! Adopts the [old mounts](skein_folders::legacy) of version 0.4, which outlive its daemon.
 //!
-//! Pods may still be writing to such a mount. Without the adoption the volume would look unmounted, and would be mounted a second time.
+//! Pods may still be writing to such a mount. Without the adoption the daemon would take the mount for gone, and would end the
+//! volume's service under those pods.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
