@@ -46,6 +46,19 @@ fn an_up_from_the_source_changes_nothing_after_its_directory_is_gone() {
 }
 
 #[test]
+fn a_project_in_utf16_is_stored_completely() {
+    let (mut world, folder) = (World::default(), shop());
+    for (name, text) in [("compose.yaml", SHOP), (".env", "TAG=1"), ("web.env", "MODE=${SHELL_EMPTY-loud}")] {
+        let bytes = Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes));
+        std::fs::write(folder.options.current.join(name), bytes).unwrap();
+    }
+    let source = deploy(&mut world, &folder);
+    drop(folder);
+    assert!(source.is_complete());
+    assert_eq!(steps_from(&world, &source), Vec::<String>::new());
+}
+
+#[test]
 fn only_shell_variables_with_an_effect_are_stored() {
     let source = deploy(&mut World::default(), &shop());
     assert_eq!(Vec::from_iter(source.shell_variables()), ["SHELL_SET"]);
