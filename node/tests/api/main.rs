@@ -26,6 +26,7 @@ mod page;
 mod parts;
 mod pipeline;
 mod pods;
+mod ratcheting;
 mod rotation;
 mod services;
 mod sessions;

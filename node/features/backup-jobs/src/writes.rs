@@ -49,7 +49,7 @@ impl Backups {
         body: &Value,
         notes: Vec<Edit>,
     ) -> std::result::Result<Value, StatusError> {
-        let response = self.writer().with_notes(notes).send(verb, &Address::from_path(path), body).await;
+        let response = self.writer().restoring().with_notes(notes).send(verb, &Address::from_path(path), body).await;
         response.map_err(|status| StatusError {
             code: status.code,
             fields: status.fields().map(str::to_owned).collect(),

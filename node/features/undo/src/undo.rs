@@ -72,7 +72,7 @@ impl Undo {
         let api = &service.handle.api;
         let session = Session::new(&hex::encode(random_bytes::<16>()?), &api.backend.me());
         let session = Session { computer: Some(computer_of(api, call)), ..session };
-        let writer = Writer::for_caller(api, call);
+        let writer = Writer::for_caller(api, call).restoring();
         Ok(Undo { service: service.clone(), api: api.clone(), caller: call.caller.clone(), writer, request, session })
     }
 

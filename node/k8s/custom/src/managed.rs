@@ -9,7 +9,7 @@
 use serde_json::{Value, json};
 use skein_kube::apply::FieldSet;
 use skein_kube::apply::field_set::{Element, path_text};
-use skein_kube::status::{Cause, Details, MAX_CAUSES, Problem, Status};
+use skein_kube::status::{Cause, Details, Fault, MAX_CAUSES, Problem, Status};
 use skein_values::time::rfc3339;
 
 use crate::definition::text;
@@ -187,7 +187,6 @@ pub(crate) fn apply(
     write: &Write<'_>,
     live: Option<&Value>,
     applied: &Value,
-    warnings: &mut Vec<String>,
 ) -> Result<Value, Status> {
     let (schema, empty) = (served.schema(), json!({}));
     if let Some(path) = shape::duplicate(schema, applied) {
@@ -203,10 +202,11 @@ pub(crate) fn apply(
     let own = Entry::new(served, write, false, ownable(served, write.part, owned.clone()));
     let last = others.iter().position(|entry| entry.identity() == own.identity()).map(|index| others.remove(index));
     let mut new = shape::merged(schema, old, applied);
+    let mut emptied = Vec::new();
     if let Some(last) = last {
         others.iter().for_each(|entry| owned.add(&entry.fields));
         shape::drop_unowned(schema, &mut new, &last.fields, &owned);
-        warnings.extend(emptied_warnings(schema, old, &new));
+        emptied = emptied_errors(schema, old, &new);
     }
     // Before comparing: an atomic list that differs from the live one only by its defaults is no change.
     served.fill(&mut new)?;
@@ -219,6 +219,9 @@ pub(crate) fn apply(
             &others,
             &client_side.as_ref().map_or_else(|| changed.clone(), |last| changed.without(&inherited(last))),
         )?;
+    }
+    if !emptied.is_empty() {
+        return Err(served.invalid(write.name, &emptied));
     }
     let mut lost = ownable(served, write.part, shape::removed(schema, old, &new));
     lost.add(&changed);
@@ -233,14 +236,16 @@ pub(crate) fn apply(
 }
 
 /// Kubernetes turns an object or a list that an apply empties into null, and then finds that the null has the wrong type.
-fn emptied_warnings(schema: &Schema, old: &Value, new: &Value) -> Vec<String> {
-    let why = "an apply that removes all of its entries must omit the field";
-    let mut warnings = Vec::new();
+fn emptied_errors(schema: &Schema, old: &Value, new: &Value) -> Vec<Problem> {
+    let reason = "an apply that removes all of its entries must omit the field";
+    let mut errors = Vec::new();
     shape::emptied(schema, old, new).each(&mut |path| {
-        warnings.push(Problem::lenient(path_text(path).trim_start_matches('.'), why).as_warning());
+        let problem = Problem::invalid(path_text(path).trim_start_matches('.'), &Value::Null, reason);
+        errors.push(Problem { fault: Fault::WrongType, ..problem });
     });
-    warnings.truncate(MAX_CAUSES);
-    warnings
+    // The schema does not validate metadata.
+    errors.retain(|error| !error.field.starts_with("metadata"));
+    errors
 }
 
 fn last_applied(live: &Value) -> Option<Value> {

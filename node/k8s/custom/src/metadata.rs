@@ -30,7 +30,7 @@ const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 pub(crate) fn coerce(metadata: &mut Value, path: &str, found: &mut Vec<Problem>) {
     let Some(fields) = metadata.as_object_mut() else {
         let message = format!("{path}: expected an object");
-        found.push(Problem { field: path.to_owned(), fault: Fault::WrongType, message });
+        found.push(Problem::new(path, Fault::WrongType, message));
         return;
     };
     // `normalise` takes what it is given for a whole object, and spares these.
@@ -39,7 +39,7 @@ pub(crate) fn coerce(metadata: &mut Value, path: &str, found: &mut Vec<Problem>)
     }
     for problem in normalise(&OBJECT_META, fields, FieldValidation::Strict).problems {
         let (field, message) = (joined(path, &problem.field), joined(path, &problem.message));
-        found.push(Problem { field, message, fault: problem.fault });
+        found.push(Problem { field, message, ..problem });
     }
     fields.retain(|_, value| !is_empty(value));
 }

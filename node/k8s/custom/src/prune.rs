@@ -85,7 +85,7 @@ impl Walk {
 }
 
 pub(crate) fn unknown_field(path: &str) -> Problem {
-    Problem { field: path.to_owned(), fault: Fault::Unknown, message: format!("unknown field \"{path}\"") }
+    Problem::new(path, Fault::Unknown, format!("unknown field \"{path}\""))
 }
 
 /// Fills in defaults, from the top down. They take their bytes from `room`, and end when that is zero: a long list of

@@ -293,13 +293,14 @@ proptest! {
 }
 
 #[test]
-fn an_apply_that_empties_an_object_warns_that_kubernetes_rejects_it() {
+fn an_apply_that_empties_an_object_is_rejected() {
     let map = |nullable| json!({"type": "object", "nullable": nullable, "additionalProperties": {"type": "integer"}});
     let served = define(&record(&json!({"strict": map(false), "nullable": map(true)})));
     let filled = widget(&json!({"strict": {"a": 1}, "nullable": {"a": 1}}));
     let live = patch(&served, &applying("one"), None, &filled).unwrap();
     let emptied = widget(&json!({"strict": {}, "nullable": {}}));
-    let draft = served.patch(&applying("one"), Some(&live), emptied.to_string().as_bytes()).unwrap();
-    assert_eq!(draft.object["spec"], emptied["spec"]);
-    assert!(matches!(&draft.warnings[..], [only] if only.starts_with("spec.strict: Kubernetes refuses this")));
+    let error = patch(&served, &applying("one"), Some(&live), &emptied).unwrap_err();
+    assert_eq!((error.code, Vec::from_iter(error.fields())), (422, vec!["spec.strict"]));
+    let omitted = widget(&json!({"nullable": {}}));
+    assert_eq!(patch(&served, &applying("one"), Some(&live), &omitted).unwrap()["spec"], omitted["spec"]);
 }

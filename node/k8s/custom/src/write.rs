@@ -200,7 +200,7 @@ impl Served {
         // JSON is valid YAML, but its own reader is faster.
         let is_json = bytes.trim_ascii_start().first() == Some(&b'{');
         let json = if is_json { body::read_json(bytes, write.validation).ok() } else { None };
-        let (mut applied, mut warnings) = json.map_or_else(|| body::read_yaml(bytes, write.validation), Ok)?;
+        let (mut applied, warnings) = json.map_or_else(|| body::read_yaml(bytes, write.validation), Ok)?;
         if write.part == Part::Scale {
             let named =
                 json!({"resourceVersion": applied["metadata"]["resourceVersion"], "uid": applied["metadata"]["uid"]});
@@ -227,7 +227,7 @@ impl Served {
             }
         }
         metadata::keep_system_fields(None, &mut applied);
-        let object = managed::apply(self, write, live, &applied, &mut warnings)?;
+        let object = managed::apply(self, write, live, &applied)?;
         Ok(Draft { object, warnings, resource_version: resource_version.filter(|_| live.is_some()), uid })
     }
 

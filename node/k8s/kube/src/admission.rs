@@ -31,6 +31,7 @@ use crate::resource::{self, Resource};
 use crate::schema::{Field, Ty};
 use crate::status::{Fault, Problem, Status};
 use crate::structure::{FieldValidation, normalise};
+use crate::validate::ratchet;
 use crate::{body, convert, defaults, effect, tolerated, validate, zeros};
 
 mod delete;
@@ -59,6 +60,14 @@ pub struct WriteOptions {
     pub dry_run: bool,
     /// How unknown fields are handled.
     pub field_validation: FieldValidation,
+    /// The write brings back what was stored, as an undo does. No client can set this; see [`Problem::unless_stored`].
+    pub is_restore: bool,
+}
+
+impl From<FieldValidation> for WriteOptions {
+    fn from(field_validation: FieldValidation) -> Self {
+        WriteOptions { field_validation, ..WriteOptions::default() }
+    }
 }
 
 /// An object that may be stored.
@@ -149,8 +158,8 @@ pub fn prepare_create(
     if text(metadata.get("resourceVersion")).parse::<u64>().is_ok_and(|version| version > 0) {
         return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
     }
-    let check = |object| check_new(resource, object, options.field_validation);
-    let checked = event::check_in(resource, namespace, object, check)?;
+    event::set_namespace(resource, namespace, &mut object);
+    let checked = check_new(resource, object, *options)?;
     warnings.extend(checked.warnings);
     Ok(Prepared {
         name,
@@ -226,10 +235,34 @@ fn prepend_warnings(mut warnings: Vec<String>, mut prepared: Prepared) -> Prepar
 ///
 /// # Errors
 /// 400 if it is not of this resource, 422 with field paths if it is invalid.
-pub fn check_new(resource: &Resource, object: Value, fields: FieldValidation) -> Result<Checked, Status> {
+pub fn check_new(resource: &Resource, object: Value, options: impl Into<WriteOptions>) -> Result<Checked, Status> {
+    check_create(resource, None, object, options.into())
+}
+
+/// As [`check_new`], for an object that was made from `source`, which is stored and may have invalid values.
+///
+/// # Errors
+/// As [`check_new`].
+pub fn check_new_from(resource: &Resource, source: &Value, object: Value) -> Result<Checked, Status> {
+    let (source, _) = completed(resource, source.clone(), FieldValidation::Ignore)?;
+    check_create(resource, Some(&source), object, FieldValidation::Ignore.into())
+}
+
+fn check_create(
+    resource: &Resource,
+    source: Option<&Map<String, Value>>,
+    object: Value,
+    options: WriteOptions,
+) -> Result<Checked, Status> {
     let has_own_labels = !validate::is_empty(&object["metadata"]["labels"]);
-    let (mut object, mut warnings) = completed(resource, object, fields)?;
+    let (mut object, mut warnings) = completed(resource, object, options.field_validation)?;
     let mut problems = validate::create(resource, &object);
+    if let Some(source) = source {
+        ratchet::accept_unchanged(&mut problems, &object, validate::create(resource, source), source);
+    }
+    if options.is_restore {
+        ratchet::accept_stored(&mut problems);
+    }
     problems.extend(ephemeral::not_on_create(resource, &object));
     // Kubernetes looks for a pod's account before it validates.
     if let Some(problem) =
@@ -261,13 +294,14 @@ pub fn check_update(
     resource: &Resource,
     old: &Value,
     mut new: Value,
-    fields: FieldValidation,
+    options: impl Into<WriteOptions>,
 ) -> Result<Checked, Status> {
+    let options = options.into();
     let metadata = metadata_of(&mut new)?;
     if text(metadata.get("name")).is_empty() {
         metadata.insert("name".to_owned(), old["metadata"]["name"].clone());
     }
-    let (mut new, mut warnings) = completed(resource, new, fields)?;
+    let (mut new, mut warnings) = completed(resource, new, options.field_validation)?;
     let shown = convert::from_stored(resource, old);
     let (shown, heard) = completed(resource, shown.unwrap_or_else(|| old.clone()), FieldValidation::Ignore)?;
     if *resource == resource::SERVICES {
@@ -284,12 +318,16 @@ pub fn check_update(
             |claim: &Map<String, Value>| claim.get("spec").is_some_and(|it| it["storageClassName"].is_string());
         let was_left_out = !has_class(&new);
         crate::volume_replicas::keep_class(&shown, &mut new);
-        let kept = Problem::lenient("spec.storageClassName", "it is left out, and stays as it is");
+        let kept =
+            Problem::ignored("spec.storageClassName", "Kubernetes refuses this: it is left out, and stays as it is");
         warnings.extend((was_left_out && has_class(&new)).then(|| kept.as_warning()));
     }
     keep_if_equal(resource, &shown, &mut new);
     let mut problems = validate::update(resource, &shown, &new);
     problems.extend(late_finalizers(old, &new));
+    if options.is_restore {
+        ratchet::accept_stored(&mut problems);
+    }
     let ignored = warnings_or_refusal(resource, &new, problems)?;
     // Do not repeat warnings when only metadata changes.
     let mut content = resource.schema.fields.iter().filter(|field| !matches!(field.name, "metadata" | "status"));
@@ -343,10 +381,13 @@ fn late_finalizers(old: &Value, new: &Map<String, Value>) -> Option<Problem> {
 pub fn stored_object_error(key: &ObjectKey, mut object: Value) -> Option<String> {
     let resource = resource::of_kind(key.kind()).filter(|resource| resource.allows("create"))?;
     metadata_of(&mut object).ok()?.insert("name".to_owned(), key.name().into());
-    let problems = match completed(resource, object, FieldValidation::Ignore) {
-        Ok((object, _)) => validate::create(resource, &object).into_iter().chain(missing_node_port(&object)),
+    let object = match completed(resource, object, FieldValidation::Ignore) {
+        Ok((object, _)) => object,
         Err(status) => return Some(status.message),
     };
+    let mut problems = validate::create(resource, &object);
+    problems.extend(missing_node_port(&object));
+    ratchet::accept_stored(&mut problems);
     let problem = problems.into_iter().find(|problem| !matches!(problem.fault, Fault::Ignored | Fault::NotYet))?;
     // The message may quote the value.
     Some(if *resource == resource::SECRETS { problem.field.clone() } else { problem.as_warning() })
@@ -373,7 +414,7 @@ pub fn storable(resource: &Resource, object: &Value) -> Value {
 fn replacement(
     resource: &Resource,
     old: &Value,
-    new: Value,
+    mut new: Value,
     resource_version: Option<String>,
     uid: Option<String>,
     options: &WriteOptions,
@@ -389,9 +430,8 @@ fn replacement(
     }
     let (name, namespace) = (name.to_owned(), namespace.to_owned());
     let managed_fields = new["metadata"].get("managedFields").cloned();
-    let check = |new| check_update(resource, old, new, options.field_validation);
-    let checked = event::check_in(resource, &namespace, new, check)?;
-    let Checked { object, warnings, replaced } = checked;
+    event::set_namespace(resource, &namespace, &mut new);
+    let Checked { object, warnings, replaced } = check_update(resource, old, new, *options)?;
     let dry_run = options.dry_run;
     Ok(Prepared { name, namespace, object, warnings, resource_version, uid, dry_run, managed_fields, replaced })
 }

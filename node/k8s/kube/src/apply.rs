@@ -277,17 +277,13 @@ pub fn onto(
     if !options.force {
         tolerated = refuse_conflicts(resource, shown, applied, &others, &options.manager)?;
     }
-    let mut lenient = Vec::from_iter(tolerated.iter().take(MAX_CAUSES).map(conflict_warning));
     applied.undecodable.clone().map_or(Ok(()), Err)?;
-    let target = &applied.object["spec"]["scaleTargetRef"];
-    if *resource == HORIZONTAL_POD_AUTOSCALERS_V1
-        && target.is_object()
-        && ["apiVersion", "kind", "name"].iter().any(|it| target[*it].is_null())
-    {
-        lenient
-            .push(Problem::lenient("spec.scaleTargetRef", "an apply in autoscaling/v1 replaces it whole").as_warning());
-    }
     let mut new = merge::merged(resource.schema, shown, &applied.object);
+    // Kubernetes declares this reference atomic in autoscaling/v1 only.
+    let target = &applied.object["spec"]["scaleTargetRef"];
+    if *resource == HORIZONTAL_POD_AUTOSCALERS_V1 && target.is_object() {
+        new["spec"]["scaleTargetRef"] = target.clone();
+    }
     if let Some(before) = owners.iter().find(is_mine) {
         let mut theirs = FieldSet::default();
         others.iter().for_each(|owner| theirs.add(&owner.fields));
@@ -299,11 +295,12 @@ pub fn onto(
             Err(_) if !tolerated.is_empty() => return Err(conflict(resource, &tolerated)),
             checked => checked?,
         };
+    let conflict_warnings = tolerated.iter().take(MAX_CAUSES).map(conflict_warning);
     Ok(Prepared {
         name: name.to_owned(),
         namespace: namespace.to_owned(),
         object,
-        warnings: applied.warnings.iter().cloned().chain(lenient).chain(warnings).collect(),
+        warnings: applied.warnings.iter().cloned().chain(conflict_warnings).chain(warnings).collect(),
         resource_version: applied.resource_version.clone(),
         uid: applied.uid.clone(),
         dry_run: options.write.dry_run,
@@ -314,7 +311,7 @@ pub fn onto(
 
 fn conflict_warning((owner, path): &(&FieldManager, String)) -> String {
     let why = format!("it conflicts with {:?} unless it is written in the form that the object shows", owner.manager);
-    Problem::lenient(path.trim_start_matches('.'), &why).as_warning()
+    format!("{}: Kubernetes refuses this: {why}", path.trim_start_matches('.'))
 }
 
 /// Returns the owners and paths of the values that conflict only as they were written, such as `1024Mi` with `1Gi`.

@@ -328,18 +328,8 @@ mod tests {
     }
 
     /// The kinds whose schema is all their validation.
-    const SCHEMA_ONLY: [&str; 10] = [
-        "CSIDriver",
-        "CSIStorageCapacity",
-        "ControllerRevision",
-        "IngressClass",
-        "Lease",
-        "Namespace",
-        "Node",
-        "RuntimeClass",
-        "ServiceAccount",
-        "VolumeSnapshotContent",
-    ];
+    const SCHEMA_ONLY: [&str; 7] =
+        ["CSIDriver", "Lease", "Namespace", "Node", "RuntimeClass", "ServiceAccount", "VolumeSnapshotContent"];
 
     #[test]
     fn a_row_is_complete() {

@@ -15,6 +15,10 @@ use crate::status::Problem;
 
 /// The shortest lifetime that can be asked for, in seconds.
 const MIN_EXPIRATION_S: i64 = 600;
+/// What a certificate can be requested for, separated by commas.
+const USAGES: &str = "any,cert sign,client auth,code signing,content commitment,crl sign,data encipherment,decipher only,\
+                      digital signature,email protection,encipher only,ipsec end system,ipsec tunnel,ipsec user,key agreement,\
+                      key encipherment,microsoft sgc,netscape sgc,ocsp signing,s/mime,server auth,signing,timestamping";
 
 pub(crate) fn validate(object: &Value, problems: &mut Vec<Problem>) {
     let spec = &object["spec"];
@@ -34,6 +38,12 @@ pub(crate) fn validate(object: &Value, problems: &mut Vec<Problem>) {
     if spec["expirationSeconds"].as_i64().is_some_and(|seconds| seconds < MIN_EXPIRATION_S) {
         let why = format!("may not specify a duration less than {MIN_EXPIRATION_S} seconds");
         problems.push(Problem::invalid("spec.expirationSeconds", &spec["expirationSeconds"], &why));
+    }
+    let supported: Vec<&str> = USAGES.split(',').collect();
+    for (i, usage) in elements(&spec["usages"]).enumerate() {
+        if !supported.iter().any(|known| usage == known) {
+            problems.push(Problem::not_supported(format!("spec.usages[{i}]"), usage, &supported).unless_stored());
+        }
     }
 }
 

@@ -60,6 +60,8 @@ pub struct Problem {
     pub fault: Fault,
     /// The message in Kubernetes' format: `Invalid value: "x": must be ...`.
     pub message: String,
+    /// See [`Problem::unless_stored`].
+    pub is_allowed_if_stored: bool,
 }
 
 /// The type of a field error.
@@ -110,28 +112,32 @@ impl Fault {
 }
 
 impl Problem {
+    pub fn new(field: impl Into<String>, fault: Fault, message: String) -> Self {
+        Problem { field: field.into(), fault, message, is_allowed_if_stored: false }
+    }
+
     /// The field is required.
     pub fn required(field: impl Into<String>, why: &str) -> Self {
         let detail = if why.is_empty() { String::new() } else { format!(": {why}") };
-        Problem { field: field.into(), fault: Fault::Required, message: format!("Required value{detail}") }
+        Self::new(field, Fault::Required, format!("Required value{detail}"))
     }
 
     /// The value is invalid.
     pub fn invalid(field: impl Into<String>, value: &Value, why: &str) -> Self {
         let message = format!("Invalid value: {}: {why}", quoted(value));
-        Problem { field: field.into(), fault: Fault::Invalid, message }
+        Self::new(field, Fault::Invalid, message)
     }
 
     /// The value is not among the supported ones.
     pub fn not_supported(field: impl Into<String>, value: &Value, supported: &[&str]) -> Self {
         let supported: Vec<String> = supported.iter().map(|value| format!("{value:?}")).collect();
         let message = format!("Unsupported value: {}: supported values: {}", quoted(value), supported.join(", "));
-        Problem { field: field.into(), fault: Fault::NotSupported, message }
+        Self::new(field, Fault::NotSupported, message)
     }
 
     /// The field must not be set or changed.
     pub fn forbidden(field: impl Into<String>, why: &str) -> Self {
-        Problem { field: field.into(), fault: Fault::Forbidden, message: format!("Forbidden: {why}") }
+        Self::new(field, Fault::Forbidden, format!("Forbidden: {why}"))
     }
 
     /// Kubernetes supports it, but skein does not yet.
@@ -141,12 +147,18 @@ impl Problem {
 
     /// skein ignores it for now, and nothing breaks without it.
     pub fn ignored(field: impl Into<String>, why: &str) -> Self {
-        Problem { field: field.into(), fault: Fault::Ignored, message: why.to_owned() }
+        Self::new(field, Fault::Ignored, why.to_owned())
     }
 
-    /// Kubernetes refuses it, and a release of skein has accepted it. It is a warning.
-    pub fn lenient(field: impl Into<String>, why: &str) -> Self {
-        Self::ignored(field, &format!("Kubernetes refuses this: {why}"))
+    /// Marks the error of a rule that stored objects may break, because they are older than the rule. Merges, undos and restores pass it.
+    #[must_use]
+    pub fn unless_stored(self) -> Self {
+        Problem { is_allowed_if_stored: true, ..self }
+    }
+
+    /// Whether it rejects the write. Otherwise it is a warning.
+    pub fn is_error(&self) -> bool {
+        self.fault != Fault::Ignored
     }
 
     /// The text of the Warning header that reports this problem.
@@ -158,24 +170,24 @@ impl Problem {
     /// The value exceeds a size limit.
     pub fn too_long(field: impl Into<String>, limit_bytes: usize) -> Self {
         let message = format!("Too long: may not be more than {limit_bytes} bytes");
-        Problem { field: field.into(), fault: Fault::TooLong, message }
+        Self::new(field, Fault::TooLong, message)
     }
 
     /// Another element has the same key.
     pub fn duplicate(field: impl Into<String>, value: &Value) -> Self {
         let message = format!("Duplicate value: {}", quoted(value));
-        Problem { field: field.into(), fault: Fault::Duplicate, message }
+        Self::new(field, Fault::Duplicate, message)
     }
 
     /// The list is longer than it may be.
     pub fn too_many(field: impl Into<String>, count: usize, limit: usize) -> Self {
         let message = format!("Too many: {count}: must have at most {limit} items");
-        Problem { field: field.into(), fault: Fault::TooMany, message }
+        Self::new(field, Fault::TooMany, message)
     }
 
     /// The referenced item does not exist.
     pub fn not_found(field: impl Into<String>, value: &Value) -> Self {
-        Problem { field: field.into(), fault: Fault::NotFound, message: format!("Not found: {}", quoted(value)) }
+        Self::new(field, Fault::NotFound, format!("Not found: {}", quoted(value)))
     }
 
     fn cause(&self) -> Cause {

@@ -84,7 +84,7 @@ impl Walk {
         let message = format!("unknown field \"{path}\"{hint}");
         match self.unknown {
             FieldValidation::Strict => {
-                self.found.problems.push(Problem { field: path.to_owned(), fault: Fault::Unknown, message });
+                self.found.problems.push(Problem::new(path, Fault::Unknown, message));
             }
             FieldValidation::Warn => self.found.warnings.push(message),
             FieldValidation::Ignore => {}
@@ -128,7 +128,7 @@ impl Walk {
         };
         if !fits {
             let message = format!("{path}: expected {}, got {}", expectation(ty), kind_of(value));
-            self.found.problems.push(Problem { field: path.to_owned(), fault: Fault::WrongType, message });
+            self.found.problems.push(Problem::new(path, Fault::WrongType, message));
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value};
 
+use crate::quantity::Quantity;
 use crate::resource::Resource;
 use crate::schema::{Check, Field, Support, Ty, TypeSchema};
 use crate::status::{Fault, Problem};
@@ -13,12 +14,12 @@ pub(crate) mod admission_policy;
 pub(crate) mod batch;
 mod claim_templates;
 pub(crate) mod extension;
-pub(crate) mod lenient;
 mod metadata;
 pub(crate) mod network;
 pub(crate) mod objects;
 pub(crate) mod pod;
 pub(crate) mod policy;
+pub(crate) mod ratchet;
 pub(crate) mod rbac;
 pub(crate) mod service;
 pub(crate) mod storage;
@@ -48,7 +49,6 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
     } else if resource.stored_kind == "PodTemplate" {
         problems.retain(|problem| problem.fault != Fault::NotYet);
     }
-    lenient::check(resource, &object, &mut problems);
     problems
 }
 
@@ -56,20 +56,13 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
 #[must_use]
 pub fn update(resource: &Resource, old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<Problem> {
     let mut problems = create(resource, new);
-    let is_not_yet = |problem: &Problem| problem.fault == Fault::NotYet;
-    if problems.iter().any(is_not_yet) {
-        // An object stored before its kind had a controller can still be scaled and labelled.
-        let before = create(resource, old);
-        for problem in problems.iter_mut().filter(|problem| is_not_yet(problem) && before.contains(problem)) {
-            let why = problem.message.strip_prefix("Forbidden: ").unwrap_or(&problem.message);
-            *problem = Problem::ignored(problem.field.as_str(), why);
-        }
+    if problems.iter().any(Problem::is_error) {
+        ratchet::accept_unchanged(&mut problems, new, create(resource, old), old);
     }
     unchanged(resource.schema, old, new, "", &mut problems);
     if let Some(validate) = resource.validate_update {
         validate(old, new, &mut problems);
     }
-    lenient::change(resource, old, new, &mut problems);
     problems
 }
 
@@ -196,6 +189,16 @@ fn unchanged(
             _ => {}
         }
     }
+}
+
+/// An object's `spec`; null if it has none.
+fn spec_of(object: &Map<String, Value>) -> &Value {
+    object.get("spec").unwrap_or(&Value::Null)
+}
+
+/// `None` also for what is no quantity, which the schema reports.
+fn quantity(value: &Value) -> Option<Quantity> {
+    value.as_str()?.parse().ok()
 }
 
 /// Whether a value is empty.

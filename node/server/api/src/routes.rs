@@ -44,7 +44,7 @@ impl ApiRequest<'_> {
     /// # Errors
     /// When the options are invalid.
     pub fn write_options(&self) -> Result<WriteOptions, Status> {
-        WriteOptions::of_query(self.query.iter())
+        Ok(WriteOptions { is_restore: self.call.context.is_restore, ..WriteOptions::of_query(self.query.iter())? })
     }
 }
 

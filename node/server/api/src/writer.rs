@@ -39,6 +39,8 @@ pub(crate) struct Context {
     pub(crate) is_exempt: bool,
     /// It is a dry run for an object that takes the place of another, whose quota and room it gets.
     pub(crate) is_replacement: bool,
+    /// See [`Writer::restoring`].
+    pub(crate) is_restore: bool,
     /// Edits of hidden fields.
     pub(crate) notes: Vec<Edit>,
     pub(crate) attribution: Attribution,
@@ -153,6 +155,12 @@ impl Writer {
     /// Passes webhooks, policies, Pod Security and the limit of the state, and stays out of the history.
     pub fn exempt(mut self) -> Self {
         self.context.is_exempt = true;
+        self
+    }
+
+    /// Its writes bring back what was stored, so they pass the validation rules that stored objects may predate.
+    pub fn restoring(mut self) -> Self {
+        self.context.is_restore = true;
         self
     }
 

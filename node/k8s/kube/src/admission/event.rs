@@ -1,34 +1,15 @@
-//! Checks an Event against the namespace of its URL. Validation knows only the namespace in the body.
+//! Gives an Event the namespace of its URL. Validation compares the namespace in the body with that of the Event's object.
 
 use serde_json::Value;
 
-use super::{Checked, text};
 use crate::resource::Resource;
-use crate::status::Status;
-use crate::validate::lenient;
 
-/// Runs `check` on an object of any kind. An Event that names no namespace and is about an object outside `namespace` gets a warning,
-/// since releases have accepted such Events. If the Event is rejected anyway, the error names the namespace too.
-pub(super) fn check_in(
-    resource: &Resource,
-    namespace: &str,
-    mut object: Value,
-    check: impl Fn(Value) -> Result<Checked, Status>,
-) -> Result<Checked, Status> {
-    let is_unplaced = resource.kind_name == "Event" && text(object["metadata"].get("namespace")).is_empty();
-    let Some(mismatch) = is_unplaced.then(|| lenient::event_in(namespace, &object)).flatten() else {
-        return check(object);
-    };
-    match check(object.clone()) {
-        Ok(mut checked) => {
-            checked.warnings.insert(0, mismatch.as_warning());
-            Ok(checked)
-        }
-        Err(_) if object["metadata"].is_object() => {
-            object["metadata"]["namespace"] = namespace.into();
-            check(object)
-        }
-        Err(status) => Err(status),
+/// Leaves objects of other kinds as they are.
+pub(super) fn set_namespace(resource: &Resource, namespace: &str, object: &mut Value) {
+    if resource.kind_name == "Event"
+        && let Some(Value::Object(metadata)) = object.get_mut("metadata")
+    {
+        metadata.insert("namespace".to_owned(), namespace.into());
     }
 }
 
@@ -47,11 +28,11 @@ mod tests {
     }
 
     #[test]
-    fn an_update_that_names_another_namespace_gets_a_warning() {
+    fn an_update_that_names_another_namespace_is_rejected() {
         let old = json!({"metadata": {"name": "a", "namespace": "shop"}, "involvedObject": {"namespace": "shop"}});
         let update = |about| prepare_update(&EVENTS, &old, &body(about, "note"), None, &WriteOptions::default());
         assert_eq!(update("shop").unwrap().warnings, [""; 0]);
-        assert!(update("other").unwrap().warnings[0].starts_with("involvedObject.namespace: Kubernetes refuses"));
+        assert!(update("other").unwrap_err().message.contains("involvedObject.namespace: Invalid value"));
     }
 
     #[test]

@@ -444,6 +444,13 @@ fn a_version_that_an_object_is_not_stored_in_is_applied_onto_what_it_shows() {
     live["spec"]["metrics"].as_array_mut().unwrap().push(memory.clone());
     let again = onto(v1, &live, &read(70), &[], &options).unwrap();
     assert_eq!(again.object["spec"]["metrics"], json!([crate::convert::processor_metric(70), memory]));
+
+    // The target is atomic in this version, so the stored kind does not complete it.
+    let body = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"},
+        "spec": {"scaleTargetRef": {"name": "other"}}});
+    let partial = Applied::read(v1, "shop", "a", body.to_string().as_bytes(), &options).unwrap();
+    let error = onto(v1, &live, &partial, &[], &options).unwrap_err();
+    assert_eq!(Vec::from_iter(error.fields()), ["spec.scaleTargetRef.kind"]);
 }
 
 #[test]

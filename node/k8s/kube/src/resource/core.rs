@@ -218,6 +218,7 @@ pub static RESOURCE_QUOTAS: Resource = Resource {
     subresources: &[STATUS],
     schema: &schema::policy::RESOURCE_QUOTA,
     validate: Some(validate::policy::resource_quota),
+    validate_update: Some(validate::policy::resource_quota_change),
     columns: table::policy::RESOURCE_QUOTA,
     ..NAMESPACED
 };

@@ -38,7 +38,7 @@ pub static EVENTS_GROUP_EVENTS: Resource = Resource {
     verbs: ALL_VERBS,
     subresources: &[],
     schema: &schema::event::EVENTS_GROUP_EVENT,
-    validate: Some(validate::objects::event),
+    validate: Some(validate::objects::events_group_event),
     validate_update: None,
     columns: table::cluster::EVENT,
 };

@@ -16,6 +16,7 @@ pub static PERSISTENT_VOLUMES: Resource = Resource {
     subresources: &[STATUS],
     schema: &persistent::PERSISTENT_VOLUME,
     validate: Some(validate::extension::volume),
+    validate_update: Some(validate::extension::volume_change),
     columns: table::extension::VOLUME,
     ..CLUSTER
 };
@@ -28,6 +29,7 @@ pub static CSI_DRIVERS: Resource = Resource {
     singular: "csidriver",
     kind_name: "CSIDriver",
     schema: &persistent::CSI_DRIVER,
+    validate_update: Some(validate::extension::csi_driver_change),
     columns: table::extension::DRIVER,
     ..CLUSTER
 };
@@ -40,6 +42,7 @@ pub static CSI_STORAGE_CAPACITIES: Resource = Resource {
     singular: "csistoragecapacity",
     kind_name: "CSIStorageCapacity",
     schema: &persistent::CSI_STORAGE_CAPACITY,
+    validate: Some(validate::extension::csi_storage_capacity),
     columns: table::extension::CAPACITY,
     ..NAMESPACED
 };

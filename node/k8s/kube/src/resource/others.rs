@@ -74,6 +74,7 @@ pub static INGRESS_CLASSES: Resource = Resource {
     singular: "ingressclass",
     kind_name: "IngressClass",
     schema: &schema::networking::INGRESS_CLASS,
+    validate: Some(validate::network::ingress_class),
     columns: table::network::INGRESS_CLASS,
     ..CLUSTER
 };

@@ -99,6 +99,7 @@ pub static CONTROLLER_REVISIONS: Resource = Resource {
     singular: "controllerrevision",
     kind_name: "ControllerRevision",
     schema: &schema::stateful::CONTROLLER_REVISION,
+    validate: Some(validate::workload::controller_revision),
     columns: table::workload::CONTROLLER_REVISION,
     ..NAMESPACED
 };

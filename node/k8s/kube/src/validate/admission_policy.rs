@@ -3,7 +3,7 @@
 use serde_json::Value;
 use skein_values::json::elements;
 
-use super::is_empty;
+use super::{is_empty, workload};
 use crate::status::Problem;
 
 /// How many `matchConditions` a policy may have, as in Kubernetes.
@@ -11,6 +11,7 @@ const MAX_CONDITIONS: usize = 64;
 
 pub(crate) fn policy(object: &Value, problems: &mut Vec<Problem>) {
     let spec = &object["spec"];
+    selectors(&spec["matchConstraints"], "spec.matchConstraints", problems);
     if spec["matchConstraints"].is_object() && is_empty(&spec["matchConstraints"]["resourceRules"]) {
         problems.push(Problem::required("spec.matchConstraints.resourceRules", ""));
     }
@@ -38,11 +39,19 @@ pub(crate) fn policy(object: &Value, problems: &mut Vec<Problem>) {
     }
 }
 
+/// Validates the selectors of a policy, a binding or a webhook.
+pub(super) fn selectors(matcher: &Value, path: &str, problems: &mut Vec<Problem>) {
+    for field in ["namespaceSelector", "objectSelector"] {
+        workload::selector_unless_stored(&matcher[field], &format!("{path}.{field}"), problems);
+    }
+}
+
 fn is_identifier(name: &str) -> bool {
     !name.starts_with(|c: char| c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 pub(crate) fn binding(object: &Value, problems: &mut Vec<Problem>) {
+    selectors(&object["spec"]["matchResources"], "spec.matchResources", problems);
     let (actions, param) = (&object["spec"]["validationActions"], &object["spec"]["paramRef"]);
     let count = |wanted: &str| elements(actions).filter(|action| **action == *wanted).count();
     for action in ["Audit", "Deny", "Warn"].into_iter().filter(|action| count(action) > 1) {

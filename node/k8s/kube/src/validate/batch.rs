@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 use skein_values::json::elements;
-use skein_values::schedule;
+use skein_values::schedule::{self, Schedule, ScheduleError};
 
 use super::{is_empty, metadata, pod, workload};
 use crate::schema::batch::JOB_SPEC;
@@ -50,6 +50,8 @@ pub(crate) fn cron_job(object: &Value, problems: &mut Vec<Problem>) {
         if zone.is_empty() || zone.eq_ignore_ascii_case("local") || !zone.bytes().all(sane) {
             let why = "must be the name of a time zone, such as Europe/Zurich";
             problems.push(Problem::invalid("spec.timeZone", &spec["timeZone"], why));
+        } else if matches!(Schedule::read("@daily", Some(zone), 0), Err(ScheduleError::NoZone(_))) {
+            problems.push(Problem::invalid("spec.timeZone", &spec["timeZone"], "unknown time zone").unless_stored());
         }
     }
     let job = &spec["jobTemplate"]["spec"];
@@ -76,6 +78,11 @@ pub(crate) fn job_change(old: &Map<String, Value>, new: &Map<String, Value>, pro
     let has_started = old.get("status").is_some_and(|status| status["startTime"].is_string());
     let (mut old, mut new) = (spec_of(old), spec_of(new));
     if old["suspend"] == true && !has_started {
+        let [had_uid, has_uid] = [&old, &new].map(|spec| &spec["template"]["metadata"]["labels"]["controller-uid"]);
+        if old["manualSelector"] != true && had_uid.is_string() && has_uid.is_null() {
+            let field = "spec.template.metadata.labels[controller-uid]";
+            problems.push(Problem::required(field, &format!("must be {had_uid}")).unless_stored());
+        }
         // A queue such as Kueue says where the pods are to run, and then lets the Job start.
         for spec in [&mut old, &mut new] {
             if let Some(Value::Object(template)) = spec.get_mut("template") {

@@ -1,13 +1,13 @@
-//! Validation of PersistentVolumes, webhooks and APIServices.
+//! Validation of PersistentVolumes, CSI objects, webhooks and APIServices.
 
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 use skein_values::json::elements;
 
-use super::is_empty;
+use super::{admission_policy, is_empty, quantity, spec_of, workload};
 use crate::status::Problem;
 
 /// The volume sources; exactly one must be set.
-pub(super) const SOURCES: [&str; 22] = [
+const SOURCES: [&str; 22] = [
     "awsElasticBlockStore",
     "azureDisk",
     "azureFile",
@@ -50,6 +50,55 @@ pub(crate) fn volume(object: &Value, problems: &mut Vec<Problem>) {
     if spec["local"].is_object() && !spec["nodeAffinity"]["required"].is_object() {
         problems.push(Problem::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
+    if spec["nodeAffinity"].is_object() && spec["nodeAffinity"]["required"].is_null() {
+        let reason = "must specify required node constraints";
+        problems.push(Problem::required("spec.nodeAffinity.required", reason).unless_stored());
+    }
+    let size = &spec["capacity"]["storage"];
+    if quantity(size).is_some_and(|size| size.nanos() == 0) {
+        problems.push(Problem::invalid("spec.capacity[storage]", size, "must be greater than zero").unless_stored());
+    }
+    let path = &spec["nfs"]["path"];
+    if is_relative(path) {
+        problems.push(Problem::invalid("spec.nfs.path", path, "must be an absolute path").unless_stored());
+    }
+}
+
+/// The errors have Kubernetes' field paths, which no object has.
+pub(crate) fn volume_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
+    let (old, new) = (spec_of(old), spec_of(new));
+    if SOURCES.into_iter().any(|source| old[source] != new[source]) {
+        let reason = "spec.persistentvolumesource is immutable after creation";
+        problems.push(Problem::forbidden("spec.persistentvolumesource", reason).unless_stored());
+    }
+    if !is_empty(&old["nodeAffinity"]) && old["nodeAffinity"] != new["nodeAffinity"] {
+        problems.push(Problem::invalid("nodeAffinity", &new["nodeAffinity"], "field is immutable").unless_stored());
+    }
+}
+
+pub(crate) fn csi_driver_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
+    let (old, new) = (spec_of(old), spec_of(new));
+    if old["attachRequired"] != new["attachRequired"] {
+        // Kubernetes misspells the field in this error.
+        let field = "spec.attachedRequired";
+        problems.push(Problem::invalid(field, &new["attachRequired"], "field is immutable").unless_stored());
+    }
+    // skein does not store this default.
+    let default_modes = json!(["Persistent"]);
+    let [old_modes, new_modes] = [old, new]
+        .map(|spec| &spec["volumeLifecycleModes"])
+        .map(|modes| if is_empty(modes) { &default_modes } else { modes });
+    if old_modes != new_modes {
+        problems.push(Problem::invalid("spec.volumeLifecycleModes", new_modes, "field is immutable").unless_stored());
+    }
+}
+
+pub(crate) fn csi_storage_capacity(object: &Value, problems: &mut Vec<Problem>) {
+    workload::selector_unless_stored(&object["nodeTopology"], "nodeTopology", problems);
+}
+
+fn is_relative(path: &Value) -> bool {
+    path.as_str().is_some_and(|path| !path.is_empty() && !path.starts_with('/'))
 }
 
 pub(crate) fn webhooks(object: &Value, problems: &mut Vec<Problem>) {
@@ -59,6 +108,12 @@ pub(crate) fn webhooks(object: &Value, problems: &mut Vec<Problem>) {
             let why = "exactly one of url or service is required";
             problems.push(Problem::required(format!("{here}.clientConfig"), why));
         }
+        let path = &config["service"]["path"];
+        if is_relative(path) {
+            let field = format!("{here}.clientConfig.service.path");
+            problems.push(Problem::invalid(field, path, "must start with a '/'").unless_stored());
+        }
+        admission_policy::selectors(webhook, &here, problems);
         // Such as `pods.example.com`: of three parts at least.
         let name = webhook["name"].as_str().unwrap_or_default();
         if !name.is_empty() && name.split('.').count() < 3 {

@@ -206,3 +206,11 @@ fn policy_peer(peer: &Value, path: &str, problems: &mut Vec<Problem>) {
         workload::selector_expressions(&peer[selector], &format!("{path}.{selector}"), problems);
     }
 }
+
+pub(crate) fn ingress_class(object: &Value, problems: &mut Vec<Problem>) {
+    let controller = &object["spec"]["controller"];
+    if controller.as_str().is_some_and(|name| !name.is_empty() && !name.contains('/')) {
+        let reason = "must be a domain-prefixed path (such as \"acme.io/foo\")";
+        problems.push(Problem::invalid("spec.controller", controller, reason).unless_stored());
+    }
+}

@@ -3,23 +3,47 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::volumes::SNAPSHOT_LIMIT_ANNOTATION;
 
+use super::{is_empty, quantity, spec_of, workload};
 use crate::quantity::Quantity;
 use crate::status::Problem;
 
 /// Maximum bytes that a ConfigMap may hold.
 const MAX_CONFIG_BYTES: usize = 1024 * 1024;
 
-/// An event must be in its involved object's namespace.
 pub(crate) fn event(object: &Value, problems: &mut Vec<Problem>) {
-    let own = object["metadata"]["namespace"].as_str().unwrap_or_default();
-    for field in ["involvedObject", "regarding"] {
-        let about = &object[field]["namespace"];
-        if about.as_str().is_some_and(|about| !own.is_empty() && !about.is_empty() && about != own) {
-            problems.push(Problem::invalid(format!("{field}.namespace"), about, "does not match event.namespace"));
-        }
+    event_namespace(object, "involvedObject", problems);
+}
+
+/// An event of `events.k8s.io`. Kubernetes validates a series only in this group.
+pub(crate) fn events_group_event(object: &Value, problems: &mut Vec<Problem>) {
+    event_namespace(object, "regarding", problems);
+    let series = &object["series"];
+    if !series.is_object() {
+        return;
+    }
+    if series["count"].as_i64().is_none_or(|count| count < 2) {
+        problems.push(Problem::invalid("series.count", &series["count"], "should be at least 2").unless_stored());
+    }
+    if is_empty(&series["lastObservedTime"]) {
+        problems.push(Problem::required("series.lastObservedTime", "").unless_stored());
+    }
+}
+
+/// An event belongs in the namespace of its object, or in `default` if the object has none. One with an `eventTime` has more freedom.
+fn event_namespace(event: &Value, reference: &str, problems: &mut Vec<Problem>) {
+    let (namespace, object_namespace) = (text(&event["metadata"]["namespace"]), text(&event[reference]["namespace"]));
+    let has_time = event["eventTime"].is_string();
+    let is_valid = match object_namespace {
+        "" => namespace == "default" || (has_time && namespace == "kube-system"),
+        _ => has_time || object_namespace == namespace,
+    };
+    if !is_valid && !namespace.is_empty() {
+        let field = format!("{reference}.namespace");
+        problems
+            .push(Problem::invalid(field, &object_namespace.into(), "does not match event.namespace").unless_stored());
     }
 }
 
@@ -85,7 +109,7 @@ pub(crate) fn declared_immutable(old: &Map<String, Value>, new: &Map<String, Val
     }
     // A Secret has no binaryData.
     for field in ["immutable", "data", "binaryData"] {
-        let [old, new] = [old, new].map(|object| object.get(field).filter(|value| !super::is_empty(value)));
+        let [old, new] = [old, new].map(|object| object.get(field).filter(|value| !is_empty(value)));
         if old != new {
             problems.push(Problem::forbidden(field, "field is immutable when `immutable` is set"));
         }
@@ -94,6 +118,7 @@ pub(crate) fn declared_immutable(old: &Map<String, Value>, new: &Map<String, Val
 
 pub(crate) fn volume_claim(object: &Value, problems: &mut Vec<Problem>) {
     claim(&object["spec"], "spec", problems);
+    workload::selector_unless_stored(&object["spec"]["selector"], "spec.selector", problems);
     let limit = &object["metadata"]["annotations"][SNAPSHOT_LIMIT_ANNOTATION];
     if limit.as_str().is_some_and(|text| !text.parse::<Quantity>().is_ok_and(|amount| amount.nanos() >= 0)) {
         let field = format!("metadata.annotations[{SNAPSHOT_LIMIT_ANNOTATION}]");
@@ -121,10 +146,10 @@ pub(super) fn claim(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// A claim is immutable, except that it may grow, and name a volume or a class while it has none.
+/// A claim is immutable, except that it may grow once it is bound, and name a volume or a class while it has none.
 pub(crate) fn claim_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     let is_bound = old.get("status").is_some_and(|status| status["phase"] != "Pending");
-    let may_choose = !is_bound && old.get("spec").is_some_and(|spec| super::is_empty(&spec["volumeName"]));
+    let may_choose = !is_bound && old.get("spec").is_some_and(|spec| is_empty(&spec["volumeName"]));
     let may_name_class = !is_bound && old.get("spec").is_some_and(|spec| spec["storageClassName"].is_null());
     let is_mutable = |name: &str| match name {
         "volumeAttributesClassName" => true,
@@ -142,14 +167,20 @@ pub(crate) fn claim_change(old: &Map<String, Value>, new: &Map<String, Value>, p
         }
         spec
     };
-    if fixed(old) != fixed(new) {
-        let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound \
+    let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound \
                    claims";
+    if fixed(old) != fixed(new) {
         let [had, has] = [old, new].map(|claim| claim.get("spec").and_then(|spec| spec["storageClassName"].as_str()));
         let advice = has.zip(new.get("metadata")).filter(|_| is_bound && had != has).map(|(class, metadata)| {
             let [namespace, name] = ["namespace", "name"].map(|field| metadata[field].as_str().unwrap_or("default"));
             format!("; to move its data to that class: skein volume convert {namespace}/{name} --to {class}")
         });
         problems.push(Problem::forbidden("spec", &format!("{why}{}", advice.unwrap_or_default())));
+        return;
+    }
+    let is_pending = old.get("status").is_some_and(|status| status["phase"] == "Pending");
+    let [old_size, new_size] = [old, new].map(|claim| quantity(&spec_of(claim)["resources"]["requests"]["storage"]));
+    if is_pending && old_size.map(|size| size.nanos()) != new_size.map(|size| size.nanos()) {
+        problems.push(Problem::forbidden("spec", why).unless_stored());
     }
 }

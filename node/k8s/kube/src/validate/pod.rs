@@ -58,8 +58,9 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
     readiness_gates(&spec["readinessGates"], &format!("{path}.readinessGates"), problems);
     names(&spec["dnsConfig"], &format!("{path}.dnsConfig"), problems);
     if spec["dnsPolicy"] == "None" && spec["dnsConfig"]["nameservers"][0].is_null() {
-        let why = "with dnsPolicy None it must name a server, or the pod resolves no names";
-        problems.push(Problem::lenient(format!("{path}.dnsConfig"), why));
+        let field = if spec["dnsConfig"].is_object() { "dnsConfig.nameservers" } else { "dnsConfig" };
+        let reason = "must provide at least one DNS nameserver when `dnsPolicy` is None";
+        problems.push(Problem::required(format!("{path}.{field}"), reason).unless_stored());
     }
     if spec["shareProcessNamespace"] == true && spec["hostPID"] == true {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 use skein_values::json::elements;
+use skein_values::kind::VOLUME_CLAIM_KIND;
 
-use super::{is_empty, workload};
+use super::{is_empty, quantity, spec_of, workload};
 use crate::built_in::SYSTEM_PRIORITIES;
 use crate::quantity::Quantity;
 use crate::status::Problem;
@@ -20,6 +21,23 @@ const SOURCES: [(&str, &str); 5] = [
     ("Pods", "pods"),
     ("Resource", "resource"),
 ];
+/// The resources of a quota that scopes apply to.
+const POD_RESOURCES: [&str; 7] =
+    ["pods", "cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+/// The resources that a quota counts in whole numbers.
+const COUNTED_RESOURCES: [&str; 9] = [
+    "pods",
+    "configmaps",
+    "persistentvolumeclaims",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+];
+const STORAGE_RESOURCES: [&str; 4] =
+    ["ephemeral-storage", "limits.ephemeral-storage", "requests.ephemeral-storage", "requests.storage"];
 
 pub(crate) fn autoscaler(object: &Value, problems: &mut Vec<Problem>) {
     let spec = &object["spec"];
@@ -101,6 +119,9 @@ pub(crate) fn disruption_budget(object: &Value, problems: &mut Vec<Problem>) {
 }
 
 pub(crate) fn resource_quota(object: &Value, problems: &mut Vec<Problem>) {
+    for (name, amount) in object["spec"]["hard"].as_object().into_iter().flatten() {
+        quota_resource(name, amount, &object["spec"]["scopes"], problems);
+    }
     let scopes: BTreeSet<&str> = elements(&object["spec"]["scopes"]).filter_map(Value::as_str).collect();
     for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
         if scopes.contains(one) && scopes.contains(other) {
@@ -124,6 +145,38 @@ pub(crate) fn resource_quota(object: &Value, problems: &mut Vec<Problem>) {
     }
 }
 
+fn quota_resource(name: &str, amount: &Value, scopes: &Value, problems: &mut Vec<Problem>) {
+    let field = format!("spec.hard[{name}]");
+    let is_counted = COUNTED_RESOURCES.contains(&name);
+    if !is_counted && !POD_RESOURCES.contains(&name) && !STORAGE_RESOURCES.contains(&name) {
+        if !name.contains('/') && !name.contains("hugepages-") {
+            let reason = "must be a standard resource type or fully qualified";
+            problems.push(Problem::invalid(field, &name.into(), reason).unless_stored());
+        }
+        return;
+    }
+    if is_counted && quantity(amount).is_some_and(|count| count.nanos() % 1_000_000_000 != 0) {
+        problems.push(Problem::invalid(field, amount, "must be an integer").unless_stored());
+    }
+    let all_apply = elements(scopes).all(|scope| match scope.as_str() {
+        Some("VolumeAttributesClass") => true,
+        Some("BestEffort") => name == "pods",
+        _ => POD_RESOURCES.contains(&name),
+    });
+    if !all_apply {
+        let reason = format!("unsupported scope applied to resource {name}");
+        problems.push(Problem::invalid("spec.scopes", scopes, &reason).unless_stored());
+    }
+}
+
+pub(crate) fn resource_quota_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
+    let [old_scopes, new_scopes] =
+        [old, new].map(|quota| elements(&spec_of(quota)["scopes"]).filter_map(Value::as_str).collect::<BTreeSet<_>>());
+    if old_scopes != new_scopes {
+        problems.push(Problem::invalid("spec.scopes", &spec_of(new)["scopes"], "field is immutable").unless_stored());
+    }
+}
+
 pub(crate) fn limit_range(object: &Value, problems: &mut Vec<Problem>) {
     let mut types = BTreeSet::new();
     for (i, item) in elements(&object["spec"]["limits"]).enumerate() {
@@ -132,6 +185,10 @@ pub(crate) fn limit_range(object: &Value, problems: &mut Vec<Problem>) {
             && !types.insert(kind)
         {
             problems.push(Problem::duplicate(format!("{here}.type"), &item["type"]));
+        }
+        if item["type"] == VOLUME_CLAIM_KIND && item["min"]["storage"].is_null() && item["max"]["storage"].is_null() {
+            let reason = "either minimum or maximum storage value is required, but neither was provided";
+            problems.push(Problem::required(format!("{here}.limits"), reason).unless_stored());
         }
         if item["type"] == "Pod" {
             for field in ["default", "defaultRequest"].into_iter().filter(|field| !is_empty(&item[*field])) {
@@ -169,5 +226,9 @@ pub(crate) fn priority_class(object: &Value, problems: &mut Vec<Problem>) {
 pub(crate) fn priority_class_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     if old.get("value") != new.get("value") {
         problems.push(Problem::forbidden("value", "may not be changed in an update."));
+    }
+    let [old_policy, new_policy] = [old, new].map(|class| class.get("preemptionPolicy").unwrap_or(&Value::Null));
+    if old_policy != new_policy {
+        problems.push(Problem::invalid("preemptionPolicy", new_policy, "field is immutable").unless_stored());
     }
 }

@@ -9,9 +9,8 @@ use skein_values::json::elements;
 use super::is_empty;
 use crate::check;
 use crate::defaults::service::is_open;
-use crate::resource::SERVICES;
 use crate::schema::Check;
-use crate::status::{Fault, Problem};
+use crate::status::Problem;
 
 /// The annotation with the name by which machines outside of the cluster find a Service, as `NAME.local`.
 pub const LAN_NAME_ANNOTATION: &str = "skein.dev/lan-name";
@@ -105,10 +104,8 @@ fn is_valid_alias(name: &str) -> bool {
     name.len() <= MAX_NAME_BYTES && name.split('.').all(is_label)
 }
 
-/// Validates a Service update. Errors that an earlier release accepted are tolerated until the field changes.
+/// Validates a Service update.
 pub(crate) fn change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
-    let known = super::create(&SERVICES, old);
-    problems.retain(|problem| problem.fault == Fault::Ignored || !known.contains(problem));
     let class = |service: &Map<String, Value>| {
         let spec = service.get("spec").filter(|spec| spec["type"] == "LoadBalancer")?;
         Some(spec["loadBalancerClass"].clone())

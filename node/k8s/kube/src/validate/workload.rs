@@ -110,6 +110,12 @@ pub(crate) fn daemon_set(object: &Value, problems: &mut Vec<Problem>) {
     let rolling = &object["spec"]["updateStrategy"]["rollingUpdate"];
     let (unavailable, surge) =
         (CountOrPercent::of(&rolling["maxUnavailable"]), CountOrPercent::of(&rolling["maxSurge"]));
+    for (name, bound) in [("maxUnavailable", unavailable), ("maxSurge", surge)] {
+        if let Some(CountOrPercent::Percent(101..)) = bound {
+            let field = format!("spec.updateStrategy.rollingUpdate.{name}");
+            problems.push(Problem::invalid(field, &rolling[name], "must not be greater than 100%").unless_stored());
+        }
+    }
     let field = "spec.updateStrategy.rollingUpdate.maxUnavailable";
     match (unavailable.map(CountOrPercent::is_zero), surge.map(CountOrPercent::is_zero)) {
         (Some(true), Some(true)) => {
@@ -121,6 +127,12 @@ pub(crate) fn daemon_set(object: &Value, problems: &mut Vec<Problem>) {
             problems.push(Problem::invalid(field, &rolling["maxSurge"], why));
         }
         _ => {}
+    }
+}
+
+pub(crate) fn controller_revision(object: &Value, problems: &mut Vec<Problem>) {
+    if object["data"].is_null() {
+        problems.push(Problem::required("data", "data is mandatory").unless_stored());
     }
 }
 
@@ -186,6 +198,13 @@ pub(super) fn selector_expressions(selector: &Value, path: &str, problems: &mut 
             _ => {}
         }
     }
+}
+
+/// As [`selector_expressions`], for a field in which an invalid selector may be stored.
+pub(super) fn selector_unless_stored(selector: &Value, path: &str, problems: &mut Vec<Problem>) {
+    let mut errors = Vec::new();
+    selector_expressions(selector, path, &mut errors);
+    problems.extend(errors.into_iter().map(Problem::unless_stored));
 }
 
 fn strategy(strategy: &Value, problems: &mut Vec<Problem>) {

@@ -6,7 +6,7 @@
 use axum::http::Method;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-use skein_kube::admission::{DeleteOptions, Prepared, Propagation, check_new, check_update};
+use skein_kube::admission::{DeleteOptions, Prepared, Propagation, WriteOptions, check_new, check_update};
 use skein_kube::query::decode_part;
 use skein_kube::resource::{self, Resource};
 use skein_kube::status::Status;
@@ -210,9 +210,10 @@ pub(crate) async fn mutate(
     if !gate.mutate(&mut object, &old).await? {
         return Ok(());
     }
+    let options = WriteOptions { is_restore: asked.call.context.is_restore, ..FieldValidation::Ignore.into() };
     let checked = match current {
-        Some(current) => check_update(target.resource, &current.value, object, FieldValidation::Ignore)?,
-        None => check_new(target.resource, object, FieldValidation::Ignore)?,
+        Some(current) => check_update(target.resource, &current.value, object, options)?,
+        None => check_new(target.resource, object, options)?,
     };
     prepared.object = checked.object;
     for warning in checked.warnings {

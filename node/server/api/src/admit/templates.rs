@@ -7,10 +7,9 @@ use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_admission::pod_security::Policy;
 use skein_admission::template::Maker;
-use skein_kube::admission::{check_new, selector_of, storable};
+use skein_kube::admission::{check_new_from, selector_of, storable};
 use skein_kube::resource::PODS;
 use skein_kube::status::Status;
-use skein_kube::structure::FieldValidation;
 use skein_kube::{defaults, zeros};
 use skein_model::objects::admitted::{self, ANNOTATION, MAX_BYTES, Record};
 use skein_model::objects::template::template_hash;
@@ -112,7 +111,7 @@ impl<'a> Creation<'a> {
             ]);
         }
         changed["metadata"]["name"] = json!(self.pod.name());
-        *pod = check_new(&PODS, changed, FieldValidation::Ignore)?.object;
+        *pod = check_new_from(&PODS, pod, changed)?.object;
         Ok(())
     }
 

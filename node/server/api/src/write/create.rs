@@ -45,9 +45,9 @@ pub async fn create(
     let options = asked.write_options()?;
     let mutated = Box::pin(built_in::mutate_body(api, asked, resource, &namespace)).await?;
     // Unknown fields that a webhook adds are not the client's mistake.
-    let lenient = WriteOptions { field_validation: FieldValidation::Ignore, ..options };
+    let mutated_options = WriteOptions { field_validation: FieldValidation::Ignore, ..options };
     let (body, content_type, options) = match &mutated {
-        Some(body) => (body.as_bytes(), Some("application/json"), lenient),
+        Some(body) => (body.as_bytes(), Some("application/json"), mutated_options),
         None => (&asked.call.body[..], asked.content_type(), options),
     };
     for draw in 1.. {

@@ -308,8 +308,6 @@ fn limits_must_be_consistent() {
     breaks(&resource::PRIORITY_CLASSES, &priority, [("/value", json!(1_000_000_001), "value: Invalid value")]);
     let found = change(&resource::PRIORITY_CLASSES, &priority, "/value", json!(6));
     assert_eq!(found, ["value: Forbidden: may not be changed in an update."]);
-    let found = change(&resource::PRIORITY_CLASSES, &priority, "/preemptionPolicy", json!("Never"));
-    assert!(found.iter().all(|it| it.contains("Kubernetes refuses this")), "the first release took it: {found:?}");
 }
 
 #[test]
