@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use skein_api as api;
@@ -435,7 +435,7 @@ async fn start_net(
         generation: clones::generation(&config.data_dir)?,
         ..NetConfig::new(keys.clone(), vec![config.listen])
     };
-    let is_member = move |peer: &_| allowed.read().unwrap_or_else(PoisonError::into_inner).contains(peer);
+    let is_member = move |peer: &_| allowed.read().contains(peer);
     let started = thread.spawn(skein_net::Net::start(net_config, is_member)).await;
     let (net, events) = started.map_err(|error| DaemonError::Thread(error.into()))??;
     Ok(Transport { keys, net, events })

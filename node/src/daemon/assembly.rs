@@ -1,10 +1,11 @@
 //! Starts the daemon's parts, connects them, and stops them in order.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_api as api;
 use skein_api::metrics::Metrics;
 use skein_api::remote_logs::LogServer;

@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_core::node::Input;
 use skein_handle::addresses::{AddressBook, LocalAddresses};
 use skein_handle::core_handle::CoreHandle;
@@ -44,7 +45,7 @@ pub(super) async fn remember(dir: PathBuf, core: CoreHandle, book: Arc<Mutex<Add
         let reported = core.query(|node, _| skein_handle::members::reported_addresses(node)).await;
         let Ok(reported) = reported else { return };
         let now = {
-            let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut book = book.lock();
             book.extend(reported);
             book.clone()
         };

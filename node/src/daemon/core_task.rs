@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skein_core::node::{Effect, Input, Lane, Node};
 use skein_crdt_state::Rotation;
 use skein_gossip::NodeId;
@@ -224,7 +225,7 @@ fn net_lane(lane: Lane) -> skein_net::Lane {
 /// Updates the member set and disconnects former members immediately.
 fn set_members(io: &CoreIo, members: &BTreeSet<NodeId>) {
     let before = {
-        let mut access = io.access.write().unwrap_or_else(PoisonError::into_inner);
+        let mut access = io.access.write();
         std::mem::replace(&mut *access, members.clone())
     };
     for gone in before.difference(members) {
@@ -250,7 +251,7 @@ fn ways_to(io: &CoreIo, node: &Node, peer: &NodeId) -> skein_net::Ways {
 
 /// A peer's reported addresses, then its previously known ones. Also updates the address book.
 fn addresses_of(io: &CoreIo, node: &Node, peer: &NodeId) -> Vec<SocketAddr> {
-    let mut book = io.book.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut book = io.book.lock();
     let known = book.entry(*peer).or_default();
     let mut addresses = skein_handle::members::addresses_of(node, peer);
     addresses.extend(known.iter().filter(|at| !addresses.contains(at)).copied().collect::<Vec<_>>());

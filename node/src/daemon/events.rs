@@ -1,9 +1,10 @@
 //! Dispatches network events to the core, admission and stream handlers.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_core::node::Input;
 use skein_gossip::{NodeId, Offence};
 use skein_handle::addresses::{AddressBook, MAX_ADDRESSES};
@@ -89,7 +90,7 @@ pub(super) async fn forward(
 }
 
 fn note_address(book: &Mutex<AddressBook>, peer: &NodeId, addr: SocketAddr) {
-    let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut book = book.lock();
     // Only members' addresses are tracked.
     if let Some(known) = book.get_mut(peer).filter(|known| !known.contains(&addr)) {
         known.insert(0, addr);

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use mdns_sd::{HostnameResolutionEvent, IfKind, IfPredicate, ScopedIp, ServiceDaemon, ServiceInfo};
+use parking_lot::Mutex;
 use skein_handle::addresses::AddressBook;
 use skein_handle::core_handle::CoreHandle;
 use skein_handle::lan_names::{self, Names, Owner};
@@ -164,7 +165,7 @@ impl Announcer {
             (own, reported_addresses(node))
         });
         let (own, reported) = reported.await.unwrap_or_default();
-        let found = self.book.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let found = self.book.lock().clone();
         let others = reported.into_values().chain(found.into_values()).flatten();
         own.into_iter().chain(others).map(|address| address.ip()).collect()
     }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use serde_json::json;
 use skein_api::state::now_ms;
 use skein_docker_view::{API_VERSION, DockerResponse, Filters, Request, RequestError, View, events};
@@ -111,7 +112,7 @@ impl Socket {
         }
         let view = latest.borrow().clone();
         let answer = request.answer(view.as_deref(), &self.namespace)?;
-        let mut listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listed = self.listed.lock();
         listed.take_if(|(at, _)| at.elapsed() > LIST_COUNTS_FOR);
         if let Some(view) = view.clone().filter(|_| request.is_list()) {
             listed.get_or_insert((Instant::now(), view));

@@ -10,10 +10,10 @@ use skein_api::stream_kind::StreamKind;
 use skein_gossip::NodeId;
 use skein_handle::peer_calls::{self, CallError};
 
+use crate::Graphs;
 use crate::peers::own_capacity;
 use crate::record::Subject;
 use crate::series::{Range, Value, Window};
-use crate::{Graphs, lock};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,7 +52,7 @@ pub(crate) async fn serve(graphs: &Graphs, stream: PeerStream) {
 
 async fn own(graphs: &Graphs, path: Option<String>) -> Result<Day, CallError> {
     let capacity = own_capacity(graphs).await?;
-    let record = lock(&graphs.store().await.record);
+    let record = graphs.store().await.record.lock();
     let end_ms = record.sampled_ms().unwrap_or_else(now_ms);
     let window = Window { range: Range::DayByMinutes, end_ms };
     let graph = |subject: Subject, field: fn(&Value) -> Option<u64>, capacity: u64| {

@@ -22,7 +22,7 @@ mod route;
 mod series;
 mod volumes;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use skein_api::stream_kind::StreamKind;
@@ -71,9 +71,4 @@ pub fn registration() -> Registration<Graphs> {
         .stream(StreamKind::Graphs, |it, incoming| day::serve(it, incoming.stream).boxed())
         .stream(StreamKind::Record, |it, incoming| peers::serve(it, incoming.stream).boxed())
         .task(|it| recorder::run(it).boxed())
-}
-
-/// A panic halfway through an update costs a sample at most.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,11 +12,11 @@ use skein_gossip::NodeId;
 use skein_handle::peer_calls::{self, CallError};
 use tokio::time::timeout;
 
+use crate::Graphs;
 use crate::marks::{Event, Mark, Namespace, Workload, keep_newest};
 use crate::record::{Record, Subject};
 use crate::recorder::disk_usage;
 use crate::series::{Value, Window};
-use crate::{Graphs, lock};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ASKED_AT_ONCE: usize = 32;
@@ -147,7 +147,7 @@ async fn own_report(graphs: &Graphs, request: &Request) -> Result<Report, CallEr
     let capacity = if is_about_me { Some(own_capacity(graphs).await?) } else { None };
     let store = graphs.store().await;
     let faults = store.faults();
-    Ok(Report { capacity, faults, ..report(&lock(&store.record), &me, request) })
+    Ok(Report { capacity, faults, ..report(&store.record.lock(), &me, request) })
 }
 
 /// What the record of the machine `me` has for a request.

@@ -1,9 +1,10 @@
 //! The tasks that fill the record and save it. Each has its own pace, so an engine or a disk that hangs holds up no other.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_api::backend::Stopped;
 use skein_api::state::now_ms;
 use skein_handle::Handle;
@@ -13,6 +14,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 use tracing::{debug, info, warn};
 
+use crate::Graphs;
 use crate::files::Files;
 use crate::inputs::{self, Seen};
 use crate::marks::Event;
@@ -20,7 +22,6 @@ use crate::observer::{Observer, Time, machine_sample};
 use crate::record::{Batch, MAX_SUBJECTS, ROUND_MS, Record, Subject};
 use crate::series::Point;
 use crate::volumes::{self, Sizes};
-use crate::{Graphs, lock};
 
 /// When the first sample is taken, so that a new node has something to show.
 const FIRST_SAMPLE_AFTER: Duration = Duration::from_secs(5);
@@ -54,27 +55,27 @@ impl Store {
         let store = Arc::new(Store { record: Mutex::default(), files, faults: Mutex::default() });
         let loading = store.clone();
         let loaded = spawn_blocking(move || {
-            let (record, faults) = lock(&loading.files).load();
-            *lock(&loading.record) = record;
+            let (record, faults) = loading.files.lock().load();
+            *loading.record.lock() = record;
             faults
         });
         let faults = loaded.await.unwrap_or_else(|error| vec![error.to_string()]);
         faults.iter().for_each(|fault| warn!("the graphs may have gaps: {fault}"));
-        lock(&store.faults).is_damaged = !faults.is_empty();
+        store.faults.lock().is_damaged = !faults.is_empty();
         store
     }
 
     /// What is wrong with it, each to follow the machine's name in a sentence.
     pub(crate) fn faults(&self) -> Vec<String> {
-        let is_damaged = lock(&self.faults).is_damaged;
+        let is_damaged = self.faults.lock().is_damaged;
         let damage = is_damaged.then(|| "could not read a part of its record, so its graphs may have gaps".to_owned());
         damage.into_iter().chain(self.current_faults()).collect()
     }
 
     /// The same without past damage, which nobody can repair.
     pub(crate) fn current_faults(&self) -> Vec<String> {
-        let overflows = lock(&self.record).overflows();
-        let faults = lock(&self.faults);
+        let overflows = self.record.lock().overflows();
+        let faults = self.faults.lock();
         let all = [
             faults.append.as_ref().map(|why| format!("cannot save its graphs, which a restart would lose: {why}")),
             overflows.then(|| format!("has more than {MAX_SUBJECTS} workloads and volumes, and records only so many")),
@@ -84,9 +85,9 @@ impl Store {
 
     /// It blocks.
     fn save(&self, files: &mut Files, take: fn(&mut Record) -> Batch) {
-        let batch = take(&mut lock(&self.record));
+        let batch = take(&mut self.record.lock());
         let fault = files.append(batch).err().map(|error| error.to_string());
-        let mut faults = lock(&self.faults);
+        let mut faults = self.faults.lock();
         match (&faults.append, &fault) {
             (None, Some(why)) => warn!("the graphs cannot be saved, and are kept in memory: {why}"),
             (Some(_), None) => info!("the graphs are saved again"),
@@ -104,12 +105,12 @@ struct LastBatch<'a> {
 
 impl Drop for LastBatch<'_> {
     fn drop(&mut self) {
-        let mark = lock(self.observer).mark(now_ms(), None, Event::Stopped);
-        lock(&self.store.record).mark(mark);
+        let mark = self.observer.lock().mark(now_ms(), None, Event::Stopped);
+        self.store.record.lock().mark(mark);
         match self.store.files.try_lock() {
-            Ok(mut files) => self.store.save(&mut files, Record::take_batch),
+            Some(mut files) => self.store.save(&mut files, Record::take_batch),
             // Waiting for a disk that hangs would keep the daemon from stopping.
-            Err(_) => warn!("the last minutes of the graphs are not saved, since their disk is busy"),
+            None => warn!("the last minutes of the graphs are not saved, since their disk is busy"),
         }
     }
 }
@@ -119,11 +120,11 @@ pub(crate) async fn run(graphs: Arc<Graphs>) {
     let (handle, store) = (&*graphs.handle, graphs.store().await);
     let Ok(name) = handle.query(|node, _| node.name().to_owned()).await else { return };
     let observer = Mutex::new(Observer::new(name, now_ms()));
-    let last_ms = lock(&store.record).last_running_ms();
+    let last_ms = store.record.lock().last_running_ms();
     if let Some(last_ms) = last_ms {
         let is_boot = since_boot() < Duration::from_millis(now_ms().saturating_sub(last_ms));
-        let mark = lock(&observer).mark(now_ms(), None, Event::Started { is_boot });
-        lock(&store.record).mark(mark);
+        let mark = observer.lock().mark(now_ms(), None, Event::Started { is_boot });
+        store.record.lock().mark(mark);
     }
     let _last = LastBatch { store, observer: &observer };
     let sizes = Mutex::default();
@@ -144,7 +145,7 @@ async fn observe(handle: &Handle, store: &Store, observer: &Mutex<Observer>) -> 
         let running_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         let now = Time { wall_ms: now_ms(), running_ms };
         let marks = {
-            let mut observer = lock(observer);
+            let mut observer = observer.lock();
             let mut marks = observer.peers(now, &inputs.peers);
             marks.extend(inputs.pods.into_iter().flat_map(|pod| observer.pod(pod, inputs.is_shutting_down)));
             for (workload, written_ms, rendered) in &inputs.workloads {
@@ -157,7 +158,7 @@ async fn observe(handle: &Handle, store: &Store, observer: &Mutex<Observer>) -> 
             observer.keep_templates(now, |workload| seen.heads.contains_key(workload));
             marks
         };
-        marks.into_iter().for_each(|mark| lock(&store.record).mark(mark));
+        marks.into_iter().for_each(|mark| store.record.lock().mark(mark));
         sleep(OBSERVE_INTERVAL).await;
     }
 }
@@ -169,16 +170,16 @@ async fn sample(handle: &Handle, store: &Store, observer: &Mutex<Observer>, size
     let mut before = (counters(handle).await, now_ms(), Instant::now());
     loop {
         rounds.tick().await;
-        let has_pods = lock(observer).has_pods();
+        let has_pods = observer.lock().has_pods();
         let containers = if has_pods { counters(handle).await } else { Counters::new() };
         let window_ms = u64::try_from(before.2.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut samples = lock(observer).samples((&before.0, before.1), &containers, window_ms);
+        let mut samples = observer.lock().samples((&before.0, before.1), &containers, window_ms);
         before = (containers, now_ms(), Instant::now());
         let earlier = std::mem::replace(&mut machine, of_machine());
         samples.extend(earlier.zip(machine).map(|(earlier, now)| (Subject::Machine, machine_sample(&earlier, &now))));
         samples.extend(disk_usage(&handle.data_dir).map(|(used, _)| (Subject::Disk, Point::sample(0, used))));
-        samples.extend(lock(sizes).samples());
-        lock(&store.record).sample(now_ms(), samples);
+        samples.extend(sizes.lock().samples());
+        store.record.lock().sample(now_ms(), samples);
     }
 }
 
@@ -207,14 +208,14 @@ async fn save(store: &Arc<Store>) {
         let take: fn(&mut Record) -> Batch = if now >= batch_due {
             batch_due = now + BATCH_INTERVAL;
             Record::take_batch
-        } else if now >= marks_due && lock(&store.record).has_pending_marks() {
+        } else if now >= marks_due && store.record.lock().has_pending_marks() {
             marks_due = now + MARKS_INTERVAL;
             Record::take_marks
         } else {
             continue;
         };
         let store = store.clone();
-        if let Err(error) = spawn_blocking(move || store.save(&mut lock(&store.files), take)).await {
+        if let Err(error) = spawn_blocking(move || store.save(&mut store.files.lock(), take)).await {
             warn!(%error, "a batch of the graphs is not saved");
         }
     }

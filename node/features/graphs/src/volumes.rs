@@ -2,9 +2,9 @@
 //! its last size stands in between.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_core::node::Node;
 use skein_crdt_state::ObjectKey;
 use skein_folders::size;
@@ -16,7 +16,6 @@ use skein_volumes::COPIES_FOLDER;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use crate::lock;
 use crate::record::Subject;
 use crate::series::Point;
 
@@ -67,7 +66,7 @@ impl Sizes {
 /// Runs until the core stops.
 pub(crate) async fn measure(handle: &Handle, sizes: &Mutex<Sizes>) {
     while let Ok(paths) = handle.query(|node, _| own_volumes(node)).await {
-        let due = lock(sizes).follow(paths, Instant::now());
+        let due = sizes.lock().follow(paths, Instant::now());
         for path in due {
             let dir = handle.data_dir.join(&path);
             let walked = blocking(move || {
@@ -75,7 +74,7 @@ pub(crate) async fn measure(handle: &Handle, sizes: &Mutex<Sizes>) {
                 Ok((dir.try_exists()?.then(|| size::of(&dir)), begun.elapsed()))
             });
             match walked.await {
-                Ok((bytes, took)) => lock(sizes).measured(&path, bytes, took),
+                Ok((bytes, took)) => sizes.lock().measured(&path, bytes, took),
                 Err(error) => debug!(%path, %error, "a volume cannot be measured"),
             }
         }

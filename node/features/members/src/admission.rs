@@ -1,10 +1,11 @@
 //! The admission protocol: the joining machine's request and the member's response.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skein_api::backend::Stopped;
 use skein_api::metrics::Metrics;
@@ -238,8 +239,7 @@ impl AdmissionService {
         self.metrics.admissions_refused.increment(reason);
         // Keyed by address, since a non-member can generate any number of ids.
         let key = (from.ip().to_canonical(), reason);
-        let suppressed =
-            self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner).should_log(self.clock.now().mono, key);
+        let suppressed = self.log_throttle.lock().should_log(self.clock.now().mono, key);
         if let Some(unsaid) = suppressed {
             warn!(%stranger, %from, reason, %error, unsaid, "a machine was not admitted");
         }
@@ -264,7 +264,7 @@ impl AdmissionService {
         let request = AdmissionRequest { node: stranger, name: name.clone(), token };
         let members = self.core.admit(request).await.map_err(stopping)??;
         info!(%stranger, %name, "admitted a node");
-        let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut book = self.book.lock().clone();
         book.insert(self.me, self.addresses.peers());
         // A joiner at another site learns the rest through those that it can dial.
         let mut peers: Vec<_> = book.into_iter().collect();

@@ -15,12 +15,13 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use skein_api::backend::{AdminError, PeerStream};
 use skein_api::state::now_ms;
@@ -189,7 +190,7 @@ impl KeyManager {
             (members.is_active(&peer), node::removals(members))
         };
         let Ok((active, removals)) = self.core.query(reading).await else { return };
-        let refused = self.removed.lock().unwrap_or_else(PoisonError::into_inner).contains(&peer);
+        let refused = self.removed.lock().contains(&peer);
         if !active || refused {
             warn!(%peer, "a node that is no member asked for the cluster's keys");
             return;
@@ -208,7 +209,7 @@ impl KeyManager {
 
     /// This node gives nothing to a member that it has just removed.
     pub(crate) fn has_removed(&self, peer: NodeId) {
-        self.removed.lock().unwrap_or_else(PoisonError::into_inner).insert(peer);
+        self.removed.lock().insert(peer);
     }
 
     /// Generates a new set and rotates the cluster to it.
@@ -270,7 +271,7 @@ impl KeyManager {
     /// Fetches missing sets from connected members. Returns whether any are still missing.
     async fn pull(&self) -> bool {
         let members: Vec<NodeId> = {
-            let access = self.access.read().unwrap_or_else(PoisonError::into_inner);
+            let access = self.access.read();
             // Spread the load: nodes start with different peers.
             let (before, after): (Vec<NodeId>, Vec<NodeId>) = access.iter().partition(|id| **id < self.me);
             after.into_iter().chain(before).filter(|id| *id != self.me).collect()
@@ -330,8 +331,7 @@ impl KeyManager {
             let _ = self.core.input(Input::SignAgain).await;
         }
         let update = (epochs.keyring(), epochs.authorities(now_ms()));
-        let is_new = self.last_sent.lock().unwrap_or_else(PoisonError::into_inner).replace(update.clone())
-            != Some(update.clone());
+        let is_new = self.last_sent.lock().replace(update.clone()) != Some(update.clone());
         if is_new {
             let (keyring, ca_certificate) = update;
             // A core that stops needs no keys.

@@ -18,7 +18,9 @@ pub mod token;
 mod tokens;
 pub mod users;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use futures::FutureExt as _;
 use skein_api::stream_kind::StreamKind;

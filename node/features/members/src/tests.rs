@@ -1,9 +1,10 @@
 //! Tests of admission and membership on a founder's daemon without disk, runtime or API.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_core::node::{Effect, Input, Node, TOKEN_KIND, founding_row};
 use skein_crdt_state::store::tables;
 use skein_crdt_state::{Body, Edit, Envelope, Hlc, NameKey, Operation, Scalar, Sequence};
@@ -165,8 +166,7 @@ async fn whoever_comes_after_a_thousand_others_is_let_in_over_the_wire_and_knows
         let answer = world.admission_service.answer(node, world.address, &request.encode()).await;
         assert!(answer.len() <= skein_net::MAX_ADMISSION_REPLY, "{}", answer.len());
     }
-    let (admission_service, mut events) =
-        (world.admission_service.clone(), world.events.lock().unwrap().take().unwrap());
+    let (admission_service, mut events) = (world.admission_service.clone(), world.events.lock().take().unwrap());
     tokio::spawn(async move {
         while let Some(event) = events.recv().await {
             if let NetEvent::Admission { peer, addr, request, reply } = event {

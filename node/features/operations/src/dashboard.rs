@@ -2,10 +2,11 @@
 //! and executor as the command line, with the caller's rights.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skein_api::delegate::Delegate;
 use skein_api::state::{Call, now_ms};
@@ -27,7 +28,7 @@ use tokio::sync::Semaphore;
 use crate::delegated::{DelegatedApi, status_of};
 use crate::routes::start_work;
 use crate::runner::{Run, Work};
-use crate::{Operations, body, invalid, lock, random_id};
+use crate::{Operations, body, invalid, random_id};
 
 /// How many previews are made at once. YAML aliases can make one take tens of megabytes.
 static PREVIEWS: Semaphore = Semaphore::const_new(2);
@@ -39,7 +40,7 @@ struct Warnings(Mutex<Vec<String>>);
 impl Reporter for Warnings {
     fn report(&self, event: Event) {
         if let Event::Warning(text) = event {
-            lock(&self.0).push(text);
+            self.0.lock().push(text);
         }
     }
 }
@@ -89,7 +90,7 @@ impl Deploy {
     async fn preview(&self, api: &DelegatedApi) -> Result<Value, Error> {
         let warnings = Warnings::default();
         let prepared = self.prepare(Context { api, reporter: &warnings }, true).await?;
-        Ok(compose::preview(&prepared.cluster, prepared.up, without_repeats(&lock(&warnings.0))))
+        Ok(compose::preview(&prepared.cluster, prepared.up, without_repeats(&warnings.0.lock())))
     }
 
     async fn plan(&self, run: &Run) -> Result<Plan, Error> {
@@ -148,7 +149,7 @@ async fn preview_action(api: &DelegatedApi, request: &actions::Request) -> Resul
     let (cluster, _, mut planned) = plan_action(cx, request).await?;
     let claims = Vec::from_iter(planned.updated_claims.iter().map(String::as_str));
     planned.snapshot_warnings = volumes::snapshot_warnings(cx, &cluster.namespace, &claims).await?;
-    planned.warnings.extend(without_repeats(&lock(&warnings.0)));
+    planned.warnings.extend(without_repeats(&warnings.0.lock()));
     Ok(json!(planned))
 }
 

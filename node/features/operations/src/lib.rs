@@ -21,9 +21,10 @@ mod runner;
 mod store;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use skein_api::state::Call;
 use skein_api::stream_kind::StreamKind;
@@ -50,7 +51,7 @@ impl Operations {
     }
 
     fn run(&self, id: &str) -> Option<Arc<Run>> {
-        lock(&self.runs).get(id).cloned()
+        self.runs.lock().get(id).cloned()
     }
 }
 
@@ -71,11 +72,6 @@ pub fn registration() -> Registration<Operations> {
         .stream(StreamKind::HostFacts, |it, incoming| facts::serve_peer(&it.handle, incoming.stream).boxed())
         .task(|it| recovery::run(it).boxed())
         .task(|it| auto_remove::run(it).boxed())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each value is replaced as a whole, so a panic leaves none half changed.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn body<T: DeserializeOwned>(call: &Call) -> Result<T, Status> {

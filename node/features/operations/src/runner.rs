@@ -1,11 +1,12 @@
 //! Runs one attempt of an operation in a task of its own.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use skein_api::delegate::Delegate;
 use skein_api::response::too_many;
 use skein_api::state::now_ms;
@@ -20,7 +21,7 @@ use tracing::{info, warn};
 
 use crate::delegated::DelegatedApi;
 use crate::store::{Payload, PayloadChange, Record};
-use crate::{Operations, lock, random_id};
+use crate::{Operations, random_id};
 
 /// The most operations that a daemon runs at once, in all and for one user.
 const MAX_RUNNING: usize = 128;
@@ -116,11 +117,11 @@ impl Run {
         let has_news = |log: &Log| {
             log.ended_at.is_some()
                 || log.dropped + log.events.len() > seen
-                || log.progress != *lock(&self.sent_progress)
+                || log.progress != *self.sent_progress.lock()
         };
         drop(timeout(WATCH_TIMEOUT, receiver.wait_for(has_news)).await);
         let log = receiver.borrow();
-        lock(&self.sent_progress).clone_from(&log.progress);
+        self.sent_progress.lock().clone_from(&log.progress);
         let mut events = Vec::from_iter(log.events.iter().skip(seen.saturating_sub(log.dropped)).cloned());
         events.push(Event::Progress(log.progress.clone()));
         let cursor = Cursor { attempt: log.operation.attempt.clone(), events: log.dropped + log.events.len() };
@@ -352,14 +353,14 @@ impl Operations {
         }
         run.hold.lock().await.iter_mut().for_each(|hold| hold.renewed_at = Instant::now());
         info!(operation = %operation.description(), next_action = operation.next_action, "an operation runs on this node");
-        lock(&self.runs).insert(operation.id.clone(), run.clone());
+        self.runs.lock().insert(operation.id.clone(), run.clone());
         tokio::spawn(Box::pin(run.drive(self, work)));
         Ok(Begun::Started(Box::new(operation)))
     }
 
     /// Also forgets the oldest ended operations.
     fn check_capacity(&self, user: &str) -> Result<(), Status> {
-        let mut runs = lock(&self.runs);
+        let mut runs = self.runs.lock();
         let mut ended =
             Vec::from_iter(runs.iter().filter_map(|(id, run)| Some((run.log.borrow().ended_at?, id.clone()))));
         ended.sort();

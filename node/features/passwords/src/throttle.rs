@@ -5,8 +5,9 @@
 
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const SLOTS: usize = 4096;
 const PER_USER_AT_ADDRESS: Limit = Limit { burst: 5, interval: Duration::from_secs(60) };
@@ -39,7 +40,8 @@ impl Default for Throttle {
 impl Throttle {
     /// Counts an attempt, or returns how long it must wait.
     pub(crate) fn attempt(&self, user: &str, address: IpAddr, now: Instant) -> Result<(), Duration> {
-        let (now, slots, mut table) = (now.duration_since(self.started), self.slots(user, address), self.table());
+        let (now, slots, mut table) =
+            (now.duration_since(self.started), self.slots(user, address), self.forgotten_at.lock());
         let wait = |(slot, limit): (&usize, Limit)| {
             table.get(*slot).copied().unwrap_or_default().saturating_sub(now + limit.interval * (limit.burst - 1))
         };
@@ -57,7 +59,7 @@ impl Throttle {
     /// Exempts a correct attempt from the strictest limit. The other limits bound the work and the writes of logins.
     pub(crate) fn succeed(&self, user: &str, address: IpAddr) {
         let [slot, ..] = self.slots(user, address);
-        if let Some(at) = self.table().get_mut(slot) {
+        if let Some(at) = self.forgotten_at.lock().get_mut(slot) {
             *at = at.saturating_sub(PER_USER_AT_ADDRESS.interval);
         }
     }
@@ -74,10 +76,6 @@ impl Throttle {
 
     fn slot(&self, key: impl Hash) -> usize {
         usize::try_from(self.hasher.hash_one(key) % SLOTS as u64).unwrap_or_default()
-    }
-
-    fn table(&self) -> MutexGuard<'_, Vec<Duration>> {
-        self.forgotten_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -19,7 +19,7 @@ use skein_model::rendered::Rendered;
 use skein_model::runtime::logins::SECRET_KEYS;
 use skein_model::slot::WORKLOAD_DEPTH;
 use skein_values::compose::PROJECT_LABEL;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::parse_rfc3339;
 
 /// Takes `?namespace=NAME`.
@@ -48,10 +48,6 @@ pub(crate) async fn serve(images: &Arc<Images>, api: &ApiState, call: &Call) -> 
     }
     let items = images.clone().compare(containers).await.map_err(|error| Status::unavailable(error.to_string(), 5))?;
     Ok(json_answer(StatusCode::OK, &json!({"items": items})))
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 async fn pull_secrets(backend: &dyn Backend, pod: &Value) -> Result<Vec<Vec<u8>>, Stopped> {

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::json;
 use skein_api::backend::ApiRef;
 use skein_compose::{Cluster, Original, OriginalKind, Record, note_beside};
@@ -96,10 +96,6 @@ impl OriginalsCache {
     }
 }
 
-fn lock(cache: &Mutex<OriginalsCache>) -> MutexGuard<'_, OriginalsCache> {
-    cache.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Runs until the node stops.
 pub(crate) async fn watch(storage: &Storage) {
     let cache = Mutex::new(OriginalsCache::default());
@@ -111,9 +107,9 @@ pub(crate) async fn watch(storage: &Storage) {
 
 async fn follow_engine(storage: &Storage, cache: &Mutex<OriginalsCache>) {
     loop {
-        let has_projects = !lock(cache).projects.is_empty();
+        let has_projects = !cache.lock().projects.is_empty();
         if let Some(docker) = storage.handle.runtime.docker().filter(|_| has_projects)
-            && let Err(why) = docker.follow_others(&|container| lock(cache).note(&container)).await
+            && let Err(why) = docker.follow_others(&|container| cache.lock().note(&container)).await
         {
             debug!("the engine's own containers are not followed: {why}");
         }
@@ -128,7 +124,7 @@ async fn report(storage: &Storage, cache: &Mutex<OriginalsCache>) -> Option<()> 
     loop {
         sleep(INTERVAL).await;
         let projects = projects(storage).await?;
-        lock(cache).projects.clone_from(&projects);
+        cache.lock().projects.clone_from(&projects);
         if let Some(docker) = storage.handle.runtime.docker().filter(|_| !projects.is_empty()) {
             // An engine that does not answer is a trouble of its own, and what it last said still holds.
             if let Ok(Ok(listed)) = timeout(ENGINE_TIMEOUT, docker.others()).await {
@@ -136,7 +132,7 @@ async fn report(storage: &Storage, cache: &Mutex<OriginalsCache>) -> Option<()> 
             }
         }
         let is_due = Instant::now() >= due || projects.is_empty();
-        let mounted = Vec::from_iter(lock(cache).mounted.keys().cloned());
+        let mounted = Vec::from_iter(cache.lock().mounted.keys().cloned());
         let look = move || {
             let begun = Instant::now();
             let deleted = Vec::from_iter(mounted.into_iter().filter(|path| !path.exists()));
@@ -146,8 +142,8 @@ async fn report(storage: &Storage, cache: &Mutex<OriginalsCache>) -> Option<()> 
         if let Some((looked, took)) = looked {
             (changed, due) = (looked, Instant::now() + took * REST_FACTOR);
         }
-        lock(cache).mounted.retain(|path, _| !deleted.contains(path));
-        let found = lock(cache).findings(&containers);
+        cache.lock().mounted.retain(|path, _| !deleted.contains(path));
+        let found = cache.lock().findings(&containers);
         storage.stale_uses.send_replace(found.into_iter().chain(changed.iter().cloned()).take(MAX_REPORTED).collect());
     }
 }

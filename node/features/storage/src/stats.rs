@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use skein_api::backend::PeerStream;
 use skein_api::stream_kind::StreamKind;
 use skein_api::table::NodeMetrics;
@@ -63,14 +64,9 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    fn claims(&self) -> MutexGuard<'_, BTreeMap<Claim, CachedUsage>> {
-        // No change of the map can be left half done.
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn text(self: &Arc<Self>, claims: Vec<Claim>) -> String {
         {
-            let mut cached = self.claims();
+            let mut cached = self.claims.lock();
             cached.retain(|claim, _| claims.contains(claim));
             claims.iter().for_each(|claim| _ = cached.entry(claim.clone()).or_default());
         }
@@ -78,7 +74,7 @@ impl Measured {
         let mut rows = Vec::new();
         for (claim, mut numbers) in claims.iter().zip(disks).filter_map(|(claim, disk)| Some((claim, disk?))) {
             if !claim.is_file_system {
-                let walked = self.claims().get(claim).and_then(|cached| cached.walked);
+                let walked = self.claims.lock().get(claim).and_then(|cached| cached.walked);
                 (numbers[4], numbers[5]) = walked.map(|(_, bytes, entries)| (bytes, entries)).unzip();
             }
             rows.push((&claim.key, numbers));
@@ -88,7 +84,7 @@ impl Measured {
 
     /// `None`: its folder is not there, as a volume's is not while no pod has it, or its disk does not answer.
     async fn disk_of(&self, claim: &Claim) -> Option<Numbers> {
-        let (asking, path) = (self.claims().get(claim)?.asking.clone(), claim.path.clone());
+        let (asking, path) = (self.claims.lock().get(claim)?.asking.clone(), claim.path.clone());
         let ask = async {
             let turn = asking.lock_owned().await;
             let disk = spawn_blocking(move || (nix::sys::statvfs::statvfs(&path), turn).0).await??;
@@ -112,7 +108,8 @@ impl Measured {
         let Ok(turn) = self.walking.clone().try_lock_owned() else { return };
         let is_due = |cached: &CachedUsage| cached.walked.is_none_or(|(at, ..)| at.elapsed() > WALK_INTERVAL);
         let due: Vec<Claim> = self
-            .claims()
+            .claims
+            .lock()
             .iter()
             .filter(|(claim, cached)| !claim.is_file_system && is_due(cached))
             .map(|it| it.0.clone())
@@ -122,7 +119,8 @@ impl Measured {
             for claim in due.into_iter().filter(|claim| claim.path.is_dir()) {
                 let (bytes, entries) = size::with_entries(&claim.path);
                 // The folder itself has an inode too.
-                this.claims()
+                this.claims
+                    .lock()
                     .entry(claim)
                     .and_modify(|it| it.walked = Some((Instant::now(), bytes, entries as u64 + 1)));
             }

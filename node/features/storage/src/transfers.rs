@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_backup::size;
 use skein_crdt_state::ObjectKey;
 use skein_folders::{Disk, Phase, Reason, Survey, copy_tree, remove_tree, survey, try_copy};
@@ -45,21 +46,16 @@ pub(crate) struct Job {
 #[derive(Debug, Default)]
 pub(crate) struct Transfers(Mutex<BTreeMap<ObjectKey, Arc<Job>>>);
 
-/// Nothing that these locks guard can be left half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Job {
     fn is_running(&self) -> bool {
-        lock(&self.failed_at).is_none()
+        self.failed_at.lock().is_none()
     }
 
     /// Copies and compares, and reports how far that is.
     pub(crate) fn copy(&self, source: &Path, target: &Path, total_bytes: u64) -> io::Result<()> {
         Ok(copy_tree(source, target, &|phase, done_bytes| {
             let is_verifying = phase == Phase::Verifying;
-            *lock(&self.progress) = Transfer { is_verifying, done_bytes, total_bytes, failure: None };
+            *self.progress.lock() = Transfer { is_verifying, done_bytes, total_bytes, failure: None };
             if self.stop.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?)
     }
@@ -170,18 +166,18 @@ impl Drop for Staged {
 impl Transfers {
     /// How far the copy into a claim is.
     pub(crate) fn of(&self, claim: &ObjectKey) -> Option<Transfer> {
-        lock(&self.0).get(claim).map(|job| lock(&job.progress).clone())
+        self.0.lock().get(claim).map(|job| job.progress.lock().clone())
     }
 
     /// Whether a copy reads the data of this deleted claim.
     pub(crate) fn reads(&self, source: &ObjectKey) -> bool {
-        lock(&self.0).values().any(|job| job.is_running() && job.source.as_ref() == Some(source))
+        self.0.lock().values().any(|job| job.is_running() && job.source.as_ref() == Some(source))
     }
 
     /// Notes a new copy, unless one into that claim runs or has just failed, or too many run.
     fn begin(&self, claim: &ObjectKey, source: Option<ObjectKey>, stop: CancellationToken) -> Option<Arc<Job>> {
-        let mut jobs = lock(&self.0);
-        let is_due = |job: &Arc<Job>| lock(&job.failed_at).is_some_and(|at| at.elapsed() >= RETRY_AFTER);
+        let mut jobs = self.0.lock();
+        let is_due = |job: &Arc<Job>| job.failed_at.lock().is_some_and(|at| at.elapsed() >= RETRY_AFTER);
         if !jobs.get(claim).is_none_or(is_due) || jobs.values().filter(|job| job.is_running()).count() >= MAX_RUNNING {
             return None;
         }
@@ -207,8 +203,8 @@ impl Storage {
                 Err(error) if !job.stop.is_cancelled() => {
                     let message = format!("its data cannot be copied: {error}");
                     warn!(%claim, "{message}");
-                    lock(&job.progress).failure = Some(error.to_string());
-                    *lock(&job.failed_at) = Some(Instant::now());
+                    job.progress.lock().failure = Some(error.to_string());
+                    *job.failed_at.lock() = Some(Instant::now());
                     // It fails only while the daemon stops.
                     let _ = storage
                         .handle
@@ -217,7 +213,7 @@ impl Storage {
                 }
                 outcome => {
                     info!(%claim, is_done = outcome.is_ok(), "a copy into a claim has ended");
-                    lock(&storage.transfers.0).remove(&claim);
+                    storage.transfers.0.lock().remove(&claim);
                     storage.expected.notify_one();
                 }
             }
@@ -227,14 +223,14 @@ impl Storage {
 
     /// Stops the copies into claims that were deleted.
     pub(crate) async fn stop_needless_transfers(&self) {
-        let mut claims: Vec<ObjectKey> = lock(&self.transfers.0).keys().cloned().collect();
+        let mut claims: Vec<ObjectKey> = self.transfers.0.lock().keys().cloned().collect();
         if claims.is_empty() {
             return;
         }
         let deleted =
             self.handle.query(move |node, _| claims.extract_if(.., |key| node.store().is_over(key)).collect());
         let Ok::<Vec<ObjectKey>, _>(deleted) = deleted.await else { return };
-        lock(&self.transfers.0).retain(|claim, job| {
+        self.transfers.0.lock().retain(|claim, job| {
             let is_deleted = deleted.contains(claim);
             if is_deleted {
                 job.stop.cancel();

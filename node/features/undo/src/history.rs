@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use skein_api::access::known::RbacSnapshot;
 use skein_api::access::{self, Caller};
 use skein_api::custom::catalog;
-use skein_api::dial::text;
 use skein_api::http::Method;
 use skein_api::state::{ApiState, Call, now_ms};
 use skein_api::writer::{Address, Writer};
@@ -21,7 +20,7 @@ use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
 use skein_model::custom::DEFINITION_KIND;
 use skein_storage::data::{ClaimData, KeptData};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::kind::SYSTEM_NAMESPACE;
 
 use crate::{UndoService, actions, peers};

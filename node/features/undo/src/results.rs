@@ -4,10 +4,11 @@
 //! 2. Fetching a result never starts work, so it is safe at any node and after a restart, where it fails with 404.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_api::attribution::SESSION_HEADER;
@@ -58,7 +59,7 @@ impl Results {
         let join = async { task.await.unwrap_or_else(|error| Err(Status::internal(&error.to_string()))) };
         let result = join.boxed().shared();
         if let Some(id) = id {
-            let mut results = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut results = self.0.lock();
             results.push_front((id, result.clone()));
             if results.len() > MAX_RESULTS {
                 let count_of = |user: &str| results.iter().filter(|(id, _)| id.user == user).count();
@@ -71,7 +72,7 @@ impl Results {
     }
 
     fn find(&self, id: &RequestId) -> Option<PendingResult> {
-        let results = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let results = self.0.lock();
         results.iter().find(|(known, _)| known == id).map(|(_, result)| result.clone())
     }
 }

@@ -11,9 +11,10 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use skein_api::backend::Stopped;
 use skein_core::node::{Input, Node};
@@ -159,7 +160,7 @@ impl Driver {
 
     /// Begins a request of `node`, which later gets the reply as an input.
     pub fn submit(self: &Arc<Self>, node: &Node, request: Request) {
-        let setting = self.places().choose(request, Setting::stored(node));
+        let setting = self.places.lock().choose(request, Setting::stored(node));
         let driver = self.clone();
         self.workers.spawn(async move {
             let begun = Instant::now();
@@ -176,16 +177,8 @@ impl Driver {
         });
     }
 
-    fn places(&self) -> std::sync::MutexGuard<'_, Places> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn job(&self, setting: &Setting, action: Action, timeout: Duration) -> Job {
         Job { setting: setting.clone(), folder: self.folder.clone(), me: self.me, action, timeout }
-    }
-
-    fn writes(&self) -> std::sync::MutexGuard<'_, Writes> {
-        self.writes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Rule 6. The write runs on its own, so that it does not count as the time of a check.
@@ -198,14 +191,14 @@ impl Driver {
         if !matches!((request, reply), (Request::Check(_), WitnessReply::Unclaimed | WitnessReply::Done)) {
             return Ok(reply);
         }
-        if self.writes().begin(Instant::now()) {
+        if self.writes.lock().begin(Instant::now()) {
             let (driver, job) = (self.clone(), self.job(setting, Action::TryWrite, JOB_TIMEOUT));
             self.workers.spawn(async move {
                 let failure = driver.others.run::<()>(&job).await.err();
-                driver.writes().failure = failure.map(|error| (job.setting, error.to_string()));
+                driver.writes.lock().failure = failure.map(|error| (job.setting, error.to_string()));
             });
         }
-        self.writes().verdict(setting).map(|()| reply)
+        self.writes.lock().verdict(setting).map(|()| reply)
     }
 
     async fn answer(&self, request: Request, setting: &Setting) -> Result<WitnessReply, DriverError> {
@@ -224,7 +217,7 @@ impl Driver {
             PairState::Unclaimed => WitnessReply::Unclaimed,
             PairState::ClaimedBy(node) => WitnessReply::ClaimedBy(node),
         };
-        self.places().remember(pair, setting);
+        self.places.lock().remember(pair, setting);
         Ok(reply)
     }
 

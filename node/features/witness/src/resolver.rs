@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use object_store::client::{DnsFuture, DnsResolver};
+use parking_lot::Mutex;
 use skein_folders::{AtomicFile, Durability};
 use tracing::warn;
 
@@ -47,7 +48,7 @@ impl Resolver {
 
     /// What DNS has resolved so far.
     pub(crate) fn resolved(&self) -> Addresses {
-        self.resolved.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.resolved.lock().clone()
     }
 
     fn addresses(&self, host: &str, lookup: Lookup) -> Result<Vec<IpAddr>, StoreError> {
@@ -63,10 +64,13 @@ impl Resolver {
         std::thread::spawn(move || sender.send(lookup(&name)));
         let timeout = if self.known.contains_key(host) { self.timeout } else { Duration::MAX };
         let found = receiver.recv_timeout(timeout).ok()?.ok()?;
-        self.resolved.lock().unwrap_or_else(PoisonError::into_inner).insert(host.to_owned(), found.clone());
+        self.resolved.lock().insert(host.to_owned(), found.clone());
         Some(found)
     }
 }
+
+// `DnsResolver` requires it. A panic cannot leave the map half changed, since each change is one insertion.
+impl std::panic::RefUnwindSafe for Resolver {}
 
 impl DnsResolver for Resolver {
     fn resolve(&self, host: &str) -> DnsFuture {
@@ -98,12 +102,12 @@ impl KnownAddresses {
     }
 
     pub(crate) fn get(&self) -> Addresses {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.addresses.lock().clone()
     }
 
     /// Records what a request has resolved that then succeeded. The file is written in the background, since the disk may hang.
     pub(crate) fn record(&self, mut resolved: Addresses) {
-        let mut known = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.addresses.lock();
         resolved.retain(|host, _| host.parse::<IpAddr>().is_err());
         // A cloud's addresses change with each query, and earlier ones go on working.
         let is_new = |(host, found): (&String, &Vec<IpAddr>)| {

@@ -3,11 +3,10 @@
 use serde_json::Value;
 use skein_cel::Program;
 use skein_kube::status::Problem;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use crate::matching::WEBHOOK_VARIABLES;
 use crate::policy::{POLICY_VARIABLES, variable_names, visible};
-use crate::text;
 use crate::webhook::REVIEW_VERSIONS;
 
 /// The most `matchConditions` of a webhook or a policy.

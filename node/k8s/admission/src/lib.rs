@@ -34,8 +34,3 @@ pub const GROUP: &str = "admissionregistration.k8s.io";
 pub fn is_active(object: &Value) -> bool {
     object["metadata"]["annotations"][ACTIVE_ANNOTATION] == "true"
 }
-
-/// A string; empty if there is none.
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("")
-}

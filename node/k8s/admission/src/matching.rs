@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 use skein_cel::{Budget, CompileError, Program};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::selector::LabelSelector;
 
-use crate::{Attributes, GROUP, Request, Version, text};
+use crate::{Attributes, GROUP, Request, Version};
 
 /// The variables of a webhook's conditions.
 pub(crate) const WEBHOOK_VARIABLES: [&str; 3] = ["object", "oldObject", "request"];

@@ -16,13 +16,14 @@ mod words;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use skein_values::json::text;
+
 use serde::Deserialize as _;
 use serde_json::Value;
 use skein_kube::status::Problem;
 use skein_values::engine;
 
 use self::pod::Pod;
-use crate::text;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 

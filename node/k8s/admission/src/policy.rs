@@ -4,11 +4,11 @@
 use serde_json::{Value, json};
 use skein_cel::Budget;
 use skein_kube::status::Status;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::selector::LabelSelector;
 
 use crate::matching::{Expression, Failure, Matcher, Variables, all_hold, conditions_of, variables_of};
-use crate::{Attributes, Request, Version, text};
+use crate::{Attributes, Request, Version};
 
 /// The variables of a policy's expressions, before its own.
 pub(crate) const POLICY_VARIABLES: [&str; 5] = ["object", "oldObject", "request", "params", "namespaceObject"];

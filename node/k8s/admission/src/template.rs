@@ -5,9 +5,7 @@
 
 use serde_json::{Map, Value, json};
 use skein_kube::authorize::User;
-use skein_values::json::elements;
-
-use crate::text;
+use skein_values::json::{elements, text};
 
 /// Where containers find their account's token.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

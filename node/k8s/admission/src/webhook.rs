@@ -7,10 +7,10 @@ use skein_cel::Budget;
 use skein_kube::patch::Patch;
 use skein_kube::resource::CONFIG_MAPS;
 use skein_kube::status::Status;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use crate::matching::{Expression, Matcher, WEBHOOK_VARIABLES, all_hold, conditions_of, variables_of};
-use crate::{Attributes, Request, Version, text};
+use crate::{Attributes, Request, Version};
 
 /// The versions of AdmissionReview that are spoken.
 pub(crate) const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];

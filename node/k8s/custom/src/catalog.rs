@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use crate::definition::{Definition, Names, text};
+use crate::definition::{Definition, Names};
 use crate::{Served, crd};
 
 /// The conditions that are derived; clients may add others.

@@ -5,8 +5,8 @@
 
 use serde_json::{Value, json};
 use skein_kube::status::Status;
+use skein_values::json::text;
 
-use crate::definition::text;
 use crate::write::set;
 use crate::{Served, metadata, prune};
 

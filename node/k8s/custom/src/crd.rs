@@ -6,10 +6,10 @@ use std::sync::{Arc, LazyLock};
 use serde_json::{Value, json};
 use skein_kube::resource;
 use skein_kube::status::Problem;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use crate::Part;
-use crate::definition::{Definition, Names, text, texts};
+use crate::definition::{Definition, Names, texts};
 use crate::metadata::is_empty;
 use crate::write::set;
 

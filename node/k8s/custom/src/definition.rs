@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use skein_values::time::parse_rfc3339;
 
 use crate::schema::Schema;
@@ -239,11 +239,6 @@ pub(crate) fn priority(version: &str) -> (Reverse<Option<Rank>>, String) {
         Some((2, rest.parse().ok()?, 0))
     };
     (Reverse(numbers()), version.to_owned())
-}
-
-/// A string; empty for anything else, as an absent field is in Go.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("")
 }
 
 /// The strings of a list.

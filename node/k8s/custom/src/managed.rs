@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use skein_kube::apply::FieldSet;
 use skein_kube::apply::field_set::{Element, path_text};
 use skein_kube::status::{Cause, Details, Fault, MAX_CAUSES, Problem, Status};
+use skein_values::json::text;
 use skein_values::time::rfc3339;
 
-use crate::definition::text;
 use crate::limits::MAX_UPDATE_MANAGERS;
 use crate::metadata::SYSTEM_FIELDS;
 use crate::schema::Schema;

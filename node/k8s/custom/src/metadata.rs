@@ -6,9 +6,8 @@ use skein_kube::schema::Check;
 use skein_kube::schema::meta::OBJECT_META;
 use skein_kube::status::{Fault, Problem, Status};
 use skein_kube::structure::{FieldValidation, normalise};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use crate::definition::text;
 use crate::prune::unknown_field;
 use crate::schema::joined;
 use crate::write::set;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use skein_kube::discovery;
 use skein_kube::openapi::{self, Dialect};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use crate::definition::{Names, priority, text};
+use crate::definition::{Names, priority};
 use crate::write::set;
 use crate::{Catalog, Served};
 

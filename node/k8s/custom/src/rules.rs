@@ -9,8 +9,8 @@ use std::sync::OnceLock;
 use serde_json::Value;
 use skein_cel::{Budget, CompileError, Program};
 use skein_kube::status::{Fault, Problem};
+use skein_values::json::text;
 
-use crate::definition::text;
 use crate::limits::MAX_PROBLEMS;
 use crate::schema::{Schema, joined, shown};
 

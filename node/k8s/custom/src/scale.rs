@@ -2,9 +2,10 @@
 
 use serde_json::{Map, Value, json};
 use skein_kube::status::{Problem, Status};
+use skein_values::json::text;
 
 use crate::Served;
-use crate::definition::{ScalePaths, Version, at, text};
+use crate::definition::{ScalePaths, Version, at};
 
 const MAX_REPLICAS: i64 = i32::MAX as i64;
 

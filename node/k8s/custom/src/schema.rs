@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use crate::definition::{text, texts};
+use crate::definition::texts;
 use crate::pattern::Pattern;
 use crate::rules::Rule;
 

@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Number, Value};
 use skein_kube::status::{Fault, Problem};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
-use crate::definition::text;
 use crate::limits::{MAX_PROBLEMS, MAX_VALIDATION_STEPS};
 use crate::schema::{Checks, Schema, Type, joined, shown};
 use crate::{format, metadata};

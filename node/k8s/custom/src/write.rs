@@ -10,8 +10,8 @@ use skein_kube::patch::{PATCHES, Patch};
 use skein_kube::schema::meta::OBJECT_META;
 use skein_kube::status::{Fault, MAX_CAUSES, Problem, Status};
 use skein_kube::structure::FieldValidation;
+use skein_values::json::text;
 
-use crate::definition::text;
 use crate::limits::{self, MAX_OBJECT_BYTES, MAX_OBJECT_DEPTH};
 use crate::{Served, crd, managed, metadata, prune, rules, scale, validate};
 

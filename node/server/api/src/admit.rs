@@ -12,9 +12,10 @@ pub mod stored;
 pub(crate) mod templates;
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use skein_admission::{Binding, CallError, Policy, Request, Verdict};
 use skein_crdt_state::Kind;
@@ -22,10 +23,10 @@ use skein_kube::query::Query;
 use skein_kube::resource::{self, NAMESPACES};
 use skein_kube::status::Status;
 use skein_model::custom::DEFINITION_KIND;
+use skein_values::json::text;
 
 use self::configured::Hook;
 use super::backend::{ApiRef, Rendered};
-use super::dial::text;
 use super::response::{ApiResponse, add_warnings, failure};
 use super::state::{ApiState, Call};
 use super::write::random_bytes;
@@ -48,7 +49,7 @@ pub struct Warnings(Arc<Mutex<Vec<String>>>);
 impl Warnings {
     /// Each is kept once, since a write that loses a race is admitted again.
     pub(crate) fn add(&self, warnings: Vec<String>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         for warning in warnings {
             if all.len() < WARNINGS_LIMIT && !all.contains(&warning) {
                 all.push(warning);
@@ -59,12 +60,12 @@ impl Warnings {
     /// Takes those that were collected so far.
     #[must_use]
     pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 
     /// Adds them to whatever has come of their request.
     pub(crate) fn attach(&self, result: Result<ApiResponse, Status>) -> Result<ApiResponse, Status> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         if all.is_empty() {
             return result;
         }

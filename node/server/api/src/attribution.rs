@@ -1,7 +1,6 @@
 //! Gives each write its operation in the history.
 
 use std::net::SocketAddr;
-use std::sync::PoisonError;
 
 use axum::http::header;
 use skein_images::Author;
@@ -27,11 +26,11 @@ pub(crate) fn sign(api: &ApiState, author: &Author, request: &mut WriteRequest) 
 
 /// Ends the operation that lasts as long as a client's connection, if there is one.
 pub(crate) fn end_connection(api: &ApiState, from: SocketAddr) {
-    api.operations.lock().unwrap_or_else(PoisonError::into_inner).end_connection(from);
+    api.operations.lock().end_connection(from);
 }
 
 fn session_of(api: &ApiState, client: Client<'_>) -> Option<Session> {
-    api.operations.lock().unwrap_or_else(PoisonError::into_inner).of(&api.backend.me(), client, now_ms())
+    api.operations.lock().of(&api.backend.me(), client, now_ms())
 }
 
 /// What stands for the caller's computer. That of a node is the same over its socket, on loopback and at its address.

@@ -11,11 +11,12 @@ use std::io::{self, BufWriter, Write as _};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::json;
 use skein_gossip::once::LogThrottle;
@@ -159,10 +160,10 @@ impl Audit {
         if entry.is_health_check() {
             None
         } else if let Some(address) = entry.stranger() {
-            let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut strangers = self.strangers.lock();
             Some(entry.truncated(strangers.should_log(elapsed, address)?))
         } else if let Some(poller) = entry.poller() {
-            let mut pollers = self.pollers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pollers = self.pollers.lock();
             Some(entry.after(pollers.should_log(instant(elapsed), poller)?))
         } else {
             Some(entry)

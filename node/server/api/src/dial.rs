@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use skein_kube::resource::{ENDPOINT_SLICES, PODS, SERVICES};
 use skein_kube::status::Status;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -92,10 +92,6 @@ struct Endpoint {
     port: u16,
     pod: Option<ApiRef>,
     node: String,
-}
-
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("")
 }
 
 pub(crate) fn port_of(value: &Value) -> Option<u16> {

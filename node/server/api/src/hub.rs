@@ -15,8 +15,9 @@
 //! How a watch is written to its client does not live here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skein_crdt_state::{Kind, WriteId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
@@ -184,32 +185,32 @@ impl Hub {
     /// An object's resourceVersion.
     #[must_use]
     pub fn version_of(&self, object: &Rendered) -> u64 {
-        self.lock().version_of(object)
+        self.inner.lock().version_of(object)
     }
 
     /// Whether this peer has shown an object with that version, and shows a later one now.
     #[must_use]
     pub fn has_changed_since(&self, object: &Rendered, version: u64) -> bool {
-        tag_of(version) == self.lock().tag && stamp_of(version) < object.stamp
+        tag_of(version) == self.inner.lock().tag && stamp_of(version) < object.stamp
     }
 
     /// Notes that a client got a version here, so that it may resume from it here.
     pub fn note_given(&self, client: Client, version: u64) {
         if !has_tag(version) {
-            self.lock().receipts.add(client, version);
+            self.inner.lock().receipts.add(client, version);
         }
     }
 
     /// The resourceVersion of a list that is read after this call: it holds all that the log holds now.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.lock().end()
+        self.inner.lock().end()
     }
 
     /// Orders the initial objects of a watch as the log has their changes. A client that is cut off among them resumes from the last
     /// that it got, and the others must come after that.
     pub fn sort_as_logged(&self, kind: &Kind, objects: &mut [Arc<Rendered>]) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let of_kind = inner.log.iter().filter(|entry| entry.object.kind == *kind);
         let positions: BTreeMap<_, u64> = of_kind
             .map(|entry| ((stamp_of(entry.version), &*entry.object.namespace, &*entry.object.name), entry.position))
@@ -224,7 +225,7 @@ impl Hub {
 
     /// Adds changes, and hands them to the watches of their kinds.
     pub fn append(&self, batch: &[ProjectedChange]) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for change in batch {
             inner.append(change, &self.metrics);
         }
@@ -241,7 +242,7 @@ impl Hub {
         start: Start<'_>,
         out: CancellationToken,
     ) -> Result<Subscription, Refused> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let backlog = match start {
             Start::Now => VecDeque::new(),
             Start::After { version, client, only } => {
@@ -272,7 +273,7 @@ impl Hub {
     /// The heads that an object had when a client saw it with this stamp, as far as the log remembers.
     #[must_use]
     pub fn heads_at(&self, object: &ApiRef, stamp: u64) -> Option<Vec<WriteId>> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let seen = |entry: &Arc<Entry>| {
             let versions = [&entry.new, &entry.old].into_iter().flatten();
             versions.map(Snapshot::version).find(|(its, _)| *its == stamp).map(|(_, heads)| heads.to_vec())
@@ -283,12 +284,12 @@ impl Hub {
     /// Whether the watches ended because the daemon stops.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.lock().closed
+        self.inner.lock().closed
     }
 
     /// Ends all watches, and begins no more.
     pub fn close(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.closed = true;
         inner.watchers.clear();
     }
@@ -296,7 +297,7 @@ impl Hub {
     /// Forgets the log under a new tag: all watches are cut off and their clients list again.
     fn reset(&self, tag: u16) {
         self.metrics.watch_resets.increment();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         // Never reuse the previous tag.
         inner.tag = if tag == inner.tag { tag.wrapping_add(1).max(1) } else { tag };
         inner.receipts = Receipts::default();
@@ -306,10 +307,6 @@ impl Hub {
         inner.floor = inner.highest_stamp;
         inner.listed.clear();
         inner.places.clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

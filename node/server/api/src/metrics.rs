@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 /// A monotonic counter.
 #[derive(Debug, Default)]
@@ -82,28 +83,24 @@ pub struct Reasons(Mutex<BTreeMap<&'static str, u64>>);
 impl Reasons {
     /// Adds one to a reason's.
     pub fn increment(&self, reason: &'static str) {
-        *self.lock().entry(reason).or_default() += 1;
+        *self.0.lock().entry(reason).or_default() += 1;
     }
 
     /// Sets totals that are counted elsewhere.
     pub fn set_totals(&self, totals: impl IntoIterator<Item = (&'static str, u64)>) {
-        self.lock().extend(totals);
+        self.0.lock().extend(totals);
     }
 
     /// A reason's number now.
     #[must_use]
     pub fn get(&self, reason: &str) -> u64 {
-        self.lock().get(reason).copied().unwrap_or(0)
+        self.0.lock().get(reason).copied().unwrap_or(0)
     }
 
     fn write(&self, name: &str, text: &mut String) {
-        for (reason, count) in &*self.lock() {
+        for (reason, count) in &*self.0.lock() {
             let _ = writeln!(text, "{name}{{reason=\"{reason}\"}} {count}");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,8 +5,9 @@
 //! that a change has overtaken is forgotten too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skein_kube::resource::{LIMIT_RANGES, NAMESPACES, RESOURCE_QUOTAS, Resource};
 
 use crate::backend::{ApiRef, Rendered, Stopped};
@@ -29,10 +30,6 @@ impl NamespaceCache {
     async fn now(api: &ApiState) -> Result<Arc<Self>, Stopped> {
         api.namespaces.current_or(async { Ok(NamespaceCache::default()) }).await
     }
-
-    fn lock(&self) -> MutexGuard<'_, Answers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 pub(crate) fn matters(object: &ApiRef) -> bool {
@@ -41,11 +38,11 @@ pub(crate) fn matters(object: &ApiRef) -> bool {
 
 pub(crate) async fn get(api: &ApiState, name: &Arc<str>) -> Result<Option<Arc<Rendered>>, Stopped> {
     let cache = NamespaceCache::now(api).await?;
-    if let Some(namespace) = cache.lock().namespaces.get(name) {
+    if let Some(namespace) = cache.0.lock().namespaces.get(name) {
         return Ok(Some(namespace.clone()));
     }
     let found = api.backend.get(ApiRef { kind: NAMESPACES.kind(), namespace: "".into(), name: name.clone() }).await?;
-    let mut answers = cache.lock();
+    let mut answers = cache.0.lock();
     if answers.namespaces.len() < ANSWERS_LIMIT {
         answers.namespaces.extend(found.clone().map(|namespace| (name.clone(), namespace)));
     }
@@ -63,11 +60,11 @@ pub(crate) async fn limit_ranges(api: &ApiState, namespace: &Arc<str>) -> Result
 async fn list(api: &ApiState, resource: &Resource, namespace: &Arc<str>) -> Result<Vec<Arc<Rendered>>, Stopped> {
     let cache = NamespaceCache::now(api).await?;
     let place = (resource.stored_kind, namespace.clone());
-    if cache.lock().lacking.contains(&place) {
+    if cache.0.lock().lacking.contains(&place) {
         return Ok(Vec::new());
     }
     let all = api.backend.list(resource.kind(), Some(namespace.clone())).await?;
-    let mut answers = cache.lock();
+    let mut answers = cache.0.lock();
     if all.is_empty() && answers.lacking.len() < ANSWERS_LIMIT {
         answers.lacking.insert(place);
     }

@@ -7,8 +7,8 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use skein_pki::ServerIdentity;
 use skein_pki::client::{ClientCertificate, Subject};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -184,7 +185,7 @@ impl Tls {
     }
 
     fn acceptor(&self, destination: IpAddr) -> TlsAcceptor {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         let generation = self.identity.generation();
         if made.0 != generation {
             match self.identity.tls() {

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, SocketAddrV4};
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::upgrade::OnUpgrade;
+use parking_lot::Mutex;
 use skein_gossip::NodeId;
 use skein_gossip::once::LogThrottle;
 use skein_kube::authorize::User;
@@ -309,11 +310,7 @@ impl ApiState {
     pub fn refuse(&self, source: &dyn std::fmt::Display, reason: &'static str) {
         self.metrics.api_refusals.increment(reason);
         let now = skein_gossip::Instant(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX));
-        let to_log = self
-            .refusal_log
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .should_log(now, (source.to_string(), reason));
+        let to_log = self.refusal_log.lock().should_log(now, (source.to_string(), reason));
         if let Some(unsaid) = to_log {
             tracing::warn!(%source, reason, unsaid, "refused by the API");
         }

@@ -19,6 +19,7 @@ use skein_kube::query::Query;
 use skein_kube::resource::{PODS, Subresource};
 use skein_kube::status::Status;
 use skein_runtime::{ExecOptions, SessionError, StdStreams};
+use skein_values::json::text;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
@@ -146,7 +147,7 @@ async fn permit_extras(api: &ApiState, asked: &ApiRequest<'_>, pod: &Value, kind
     let creates =
         Action::Resource { verb: "create", group: "", resource: "pods", subresource: "", namespace, name: "" };
     super::access::permit(api, &asked.call.caller.user, &creates).await?;
-    super::admit::pods::admit_user(api, namespace, super::dial::text(&pod["metadata"]["name"]), user).await
+    super::admit::pods::admit_user(api, namespace, text(&pod["metadata"]["name"]), user).await
 }
 
 /// The protocol that a client's connection upgrades to.

@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 use skein_kube::resource::{SECRETS, SERVICE_ACCOUNTS};
 use skein_kube::status::Status;
 use skein_pki::token::{AccountClaims, BoundObject, Claims};
+use skein_values::json::text;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
 use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
-use crate::dial::text;
 use crate::routes::Target;
 use crate::state::{ApiState, now_ms};
 use crate::writer::{Address, Writer};

@@ -1,9 +1,10 @@
 //! Signs service account tokens for this node's pods. Every member has the key, so this works during a partition. The API issues the tokens
 //! that clients request.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_api::state::now_ms;
 use skein_model::runtime::TokenSpec;
 use skein_pki::ServerIdentity;
@@ -25,12 +26,12 @@ impl AccountTokens {
 
     /// Has tokens dated by the peers' time, which is this now; `None`: by this machine's clock. Peers would refuse them otherwise.
     pub fn set_reference_time(&self, wall_ms: Option<u64>) {
-        *self.reference.lock().unwrap_or_else(PoisonError::into_inner) = wall_ms.map(|ms| (ms, since_boot()));
+        *self.reference.lock() = wall_ms.map(|ms| (ms, since_boot()));
     }
 
     /// The time by which tokens are dated, in Unix milliseconds. Never before this machine's, whose own API must take them too.
     pub fn wall_ms(&self) -> u64 {
-        let reference = *self.reference.lock().unwrap_or_else(PoisonError::into_inner);
+        let reference = *self.reference.lock();
         let passed_ms = |at: Duration| u64::try_from(since_boot().saturating_sub(at).as_millis()).unwrap_or(0);
         reference.map_or(0, |(wall_ms, at)| wall_ms.saturating_add(passed_ms(at))).max(now_ms())
     }

@@ -10,9 +10,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use nix::sys::socket::SockaddrStorage;
+use parking_lot::Mutex;
 use skein_gossip::NodeId;
 use skein_net::is_container_bridge;
 use skein_netplan::public::HomeNetworks;
@@ -79,7 +80,7 @@ impl LocalAddresses {
             return vec![listen];
         }
         let ips = |addresses: &Vec<SocketAddr>| addresses.iter().map(SocketAddr::ip).collect();
-        let peers = self.book.lock().unwrap_or_else(PoisonError::into_inner).values().map(ips).collect();
+        let peers = self.book.lock().values().map(ips).collect();
         let preferences =
             Preferences { advertised: ips(&self.advertise), peers, default_interface: default_interface() };
         preferences.rank(listen, interface_addresses())

@@ -1,9 +1,10 @@
 //! The handle through which other tasks query the core and send it inputs, one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use skein_api::backend::Stopped;
 use skein_core::node::{Input, Node};
 use skein_crdt_state::{Envelope, EpochId, Kind};
@@ -201,15 +202,12 @@ impl CoreHandle {
 
     /// Remembers those of these kinds that are custom.
     pub fn note_kinds<'a>(&self, kinds: impl Iterator<Item = &'a Kind>) {
-        self.custom_kinds
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .extend(kinds.filter(|kind| is_custom(kind)).cloned());
+        self.custom_kinds.lock().extend(kinds.filter(|kind| is_custom(kind)).cloned());
     }
 
     /// The custom kinds that have objects, that of definitions included.
     pub fn custom_kinds(&self, node: &Node) -> Vec<Kind> {
-        let mut kinds = self.custom_kinds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kinds = self.custom_kinds.lock();
         kinds.retain(|kind| node.store().count(kind) > 0);
         kinds.iter().cloned().collect()
     }
@@ -221,18 +219,14 @@ impl CoreHandle {
     }
 
     pub fn answer(&self, id: RequestId) -> Option<Waiter> {
-        self.lock().waiting.remove(&id)
+        self.waiters.lock().waiting.remove(&id)
     }
 
     fn wait(&self, waiter: Waiter) -> RequestId {
-        let mut waiters = self.lock();
+        let mut waiters = self.waiters.lock();
         waiters.next += 1;
         let id = waiters.next;
         waiters.waiting.insert(id, waiter);
         id
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -65,6 +65,7 @@ impl IdleCore {
     }
 
     /// A query that has panicked may have left the node half changed, so its task must end as if it had run the query.
+    /// That is why this mutex is std's, which is poisoned by a panic.
     fn lock(&self) -> MutexGuard<'_, Option<(Box<Node>, Clock)>> {
         self.0.lock().unwrap_or_else(|_| std::panic::resume_unwind(Box::new("a query of the core has panicked")))
     }

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, RwLock};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType, date_time_ymd};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
@@ -89,12 +90,12 @@ impl ServerIdentity {
 
     /// Sets the address at which pods reach the API.
     pub fn set_cluster_ip(&self, address: IpAddr) {
-        self.served().cluster_ip = Some(address);
+        self.served.lock().cluster_ip = Some(address);
     }
 
     /// Sets the API's virtual IP.
     pub fn set_virtual_ip(&self, address: Option<IpAddr>) {
-        self.served().virtual_ip = address;
+        self.served.lock().virtual_ip = address;
     }
 
     /// Chooses the certificate for a client that has connected to `destination`.
@@ -104,7 +105,7 @@ impl ServerIdentity {
     }
 
     fn certificate(&self, server_name: Option<&str>, destination: IpAddr) -> Result<Arc<CertifiedKey>, PkiError> {
-        let mut served = self.served();
+        let mut served = self.served.lock();
         let mut names =
             Vec::from_iter(LOOPBACK_NAMES.into_iter().chain([LAN_NAME]).chain(API_NAMES).map(str::to_owned));
         if served.virtual_ip == Some(destination) && server_name != Some(&self.node_name) {
@@ -127,24 +128,20 @@ impl ServerIdentity {
         Ok(key)
     }
 
-    fn served(&self) -> MutexGuard<'_, Served> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the known sets and rotations, and switches to a certificate from the current CA.
     ///
     /// # Errors
     /// When a set cannot be used; then all stays as it was.
     pub fn change(&self, change: impl FnOnce(&mut Epochs)) -> Result<(), PkiError> {
         // Held throughout, so that of two changes none is lost.
-        let mut served = self.served();
+        let mut served = self.served.lock();
         let before = self.known();
         let mut epochs = before.epochs.clone();
         change(&mut epochs);
         let known = TrustState::of(epochs, before.generation + 1)?;
         served.certificates.clear();
         let generation = known.generation;
-        *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
+        *self.known.write() = Arc::new(known);
         self.changed.send_replace(generation);
         Ok(())
     }
@@ -265,7 +262,7 @@ impl ServerIdentity {
     }
 
     fn known(&self) -> Arc<TrustState> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.known.read().clone()
     }
 }
 

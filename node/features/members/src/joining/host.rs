@@ -1,8 +1,9 @@
 //! The inviting member's side: wraps the invitations with a clock, randomness and logging.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use skein_api::metrics::Metrics;
 use skein_crdt_state::ClusterId;
 use skein_gossip::NodeId;
@@ -44,21 +45,21 @@ impl Host {
         let mut random = [0; 5];
         getrandom::fill(&mut random).map_err(|_| JoinRejection::Busy)?;
         let role = offer.token.role;
-        let code = self.book().open(Instant::now(), offer, lifetime, random)?;
+        let code = self.invitations.lock().open(Instant::now(), offer, lifetime, random)?;
         info!(number = code.number(), seconds = lifetime.as_secs(), "invited {}", role_name(role));
         Ok(code)
     }
 
     /// An invitation's status.
     pub(crate) fn status(&self, number: u8) -> Option<InvitationStatus> {
-        let status = self.book().status(Instant::now(), number);
+        let status = self.invitations.lock().status(Instant::now(), number);
         self.report_guessed();
         status
     }
 
     /// Whether an invitation of this number is open, and then the cluster's id, which both sides must know.
     pub(crate) fn find(&self, number: u8) -> Option<ClusterId> {
-        let is_open = self.book().is_open(Instant::now(), number);
+        let is_open = self.invitations.lock().is_open(Instant::now(), number);
         self.report_guessed();
         is_open.then_some(self.cluster)
     }
@@ -68,7 +69,7 @@ impl Host {
         let mut session = SessionId([0; 16]);
         getrandom::fill(&mut session.0).map_err(|_| JoinRejection::Busy)?;
         let ends = Parties { joiner: stranger, member: self.me, cluster: self.cluster };
-        let began = self.book().begin(Instant::now(), &ends, number, session, hello);
+        let began = self.invitations.lock().begin(Instant::now(), &ends, number, session, hello);
         self.report_guessed();
         if began.is_ok() {
             // Check for the proof at the timeout, even if no further request arrives.
@@ -83,7 +84,7 @@ impl Host {
 
     /// Verifies a joiner's proof and returns the encrypted token.
     pub(crate) fn prove(&self, stranger: NodeId, session: SessionId, proof: &[u8]) -> Result<Vec<u8>, JoinRejection> {
-        let given = self.book().prove(Instant::now(), stranger, session, proof);
+        let given = self.invitations.lock().prove(Instant::now(), stranger, session, proof);
         match &given {
             Ok(_) => info!(%stranger, "a machine has shown the code that it was invited with"),
             Err(JoinRejection::OtherCode { tries_left }) => {
@@ -99,7 +100,7 @@ impl Host {
     /// Logs each invitation ended by wrong guesses once, and has its token revoked.
     fn report_guessed(&self) {
         let (guessed, unproved) = {
-            let mut book = self.book();
+            let mut book = self.invitations.lock();
             (book.take_guessed(Instant::now()), book.take_unproved())
         };
         for number in unproved {
@@ -112,9 +113,5 @@ impl Host {
                 warn!(number, "its token remains, but was never disclosed");
             }
         }
-    }
-
-    fn book(&self) -> MutexGuard<'_, Invitations> {
-        self.invitations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

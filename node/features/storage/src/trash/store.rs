@@ -13,8 +13,8 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use skein_crdt_state::ObjectKey;
 use skein_folders::{AtomicFile, Durability, RemoveError, is_mount_point, remove_tree, size};
@@ -55,7 +55,7 @@ impl Stored {
 /// Held while an entry is read or changed, but not while data is deleted or measured.
 fn turn() -> MutexGuard<'static, ()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
+    ONE_AT_A_TIME.lock()
 }
 
 impl Trash {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use skein_values::json::text;
 
 /// Reads null as if the field were absent.
 fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
@@ -87,7 +88,7 @@ impl Pod {
     /// Each volume's name and type.
     pub(super) fn volumes(&self) -> impl Iterator<Item = (&str, &str)> {
         self.spec.volumes.iter().flat_map(|volume| {
-            let name = volume.get("name").map_or("", crate::text);
+            let name = volume.get("name").map_or("", text);
             volume.iter().filter(|(_, source)| source.is_object()).map(move |(kind, _)| (name, kind.as_str()))
         })
     }

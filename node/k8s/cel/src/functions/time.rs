@@ -4,6 +4,7 @@ use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, TimeZone};
+use skein_values::duration::parse_go;
 
 use super::Answer;
 use crate::EvalError;
@@ -41,38 +42,9 @@ pub(crate) fn formatted_duration(text: &str) -> Result<SignedDuration, EvalError
 /// Reads a duration as Go writes it, such as `1h30m` or `-1.5s`.
 pub(crate) fn duration(text: &str) -> Result<SignedDuration, EvalError> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let nanos = nanos(unsigned).and_then(|nanos| i64::try_from(nanos).ok());
+    let nanos = parse_go(unsigned).and_then(|duration| i64::try_from(duration.as_nanos()).ok());
     let nanos = nanos.ok_or_else(|| invalid(format!("\"{text:.64}\" is not a duration such as 1h30m")))?;
     Ok(SignedDuration::from_nanos(if text.starts_with('-') { -nanos } else { nanos }))
-}
-
-fn nanos(mut rest: &str) -> Option<u128> {
-    if rest == "0" {
-        return Some(0);
-    }
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut sum = 0_u128;
-    loop {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let unit: u128 = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-        let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-        sum = sum.checked_add(digits.checked_mul(unit)? / scale)?;
-        rest = tail;
-        if rest.is_empty() {
-            return Some(sum);
-        }
-    }
 }
 
 pub(crate) fn timestamp(text: &str) -> Result<DateTime, EvalError> {

@@ -6,11 +6,11 @@ use serde_json::Value;
 use skein_cel::Budget;
 use skein_kube::check;
 use skein_kube::status::Problem;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use super::keywords::Counts;
 use super::{APPROVAL, is_built_in, is_protected, structure};
-use crate::definition::{Names, steps, text};
+use crate::definition::{Names, steps};
 use crate::json_path::JsonPath;
 use crate::limits::{MAX_COLUMNS, MAX_PATTERNS, MAX_RULES, MAX_SCHEMA_DEPTH, MAX_SELECTABLE_FIELDS, MAX_VERSIONS};
 

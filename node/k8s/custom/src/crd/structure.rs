@@ -4,10 +4,9 @@
 use serde_json::Value;
 use skein_cel::Budget;
 use skein_kube::status::Problem;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use super::keywords::{COMBINATIONS, KEYWORDS, REFUSED};
-use crate::definition::text;
 use crate::limits::MAX_PROBLEMS;
 use crate::pattern::PatternError;
 use crate::rules::{self, Rule, RuleTarget};

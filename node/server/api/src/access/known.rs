@@ -2,8 +2,9 @@
 //! sees every binding write acknowledged before it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use skein_crdt_state::Kind;
 use skein_kube::authorize::{Objects, Policy};
@@ -94,9 +95,9 @@ impl<T> Cache<T> {
         if let Some(known) = self.current() {
             return Ok(known);
         }
-        let before = self.lock().take_in();
+        let before = self.state.lock().take_in();
         let known = Arc::new(compiled.await?);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // The snapshot may miss concurrent changes, so it serves this earlier request but is not cached.
         if state.take_in() == before {
             state.current = Some(known.clone());
@@ -106,17 +107,13 @@ impl<T> Cache<T> {
 
     /// Drains pending changes, so that they do not pile up on a peer that only the administrator uses.
     pub fn settle(&self) {
-        self.lock().take_in();
+        self.state.lock().take_in();
     }
 
     fn current(&self) -> Option<Arc<T>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.take_in();
         state.current.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

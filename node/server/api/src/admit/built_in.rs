@@ -12,10 +12,10 @@ use skein_kube::resource::{self, Resource};
 use skein_kube::status::Status;
 use skein_kube::structure::{FieldValidation, normalise};
 use skein_kube::{body, convert, defaults, zeros};
+use skein_values::json::text;
 
 use super::{Attributes, Convert, Operation, Version, is_needed, write_options};
 use crate::backend::{ApiRef, Rendered};
-use crate::dial::text;
 use crate::response::Versioned;
 use crate::routes::{ApiRequest, Target};
 use crate::state::{ApiState, Call};

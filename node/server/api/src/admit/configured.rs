@@ -11,10 +11,10 @@ use skein_kube::resource::{
 };
 use skein_kube::status::Status;
 use skein_values::extension::ACTIVE_ANNOTATION;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use crate::backend::{ApiRef, Backend, Stopped};
-use crate::dial::{Client, text};
+use crate::dial::Client;
 use crate::routes::Target;
 use crate::state::{ApiState, Call};
 

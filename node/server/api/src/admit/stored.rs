@@ -5,10 +5,11 @@
 //!    judged as a dry run, and the verdict is kept while neither they nor the guards change, so that webhooks are seldom called.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skein_crdt_state::WriteId;
 use skein_kube::resource::{
@@ -19,14 +20,13 @@ use skein_kube::status::Status;
 use skein_model::conflicts::MERGE_USER;
 use skein_model::objects::admitted;
 use skein_model::slot::WORKLOAD_DEPTH;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::templates::Creation;
 use super::{configured, pods};
 use crate::backend::{ApiRef, ProjectedChange, Rendered, Stopped};
-use crate::dial::text;
 use crate::routes::Target;
 use crate::state::{ApiState, Call};
 use crate::writer::{Address, Writer};
@@ -125,10 +125,6 @@ impl Verdicts {
             || [&NAMESPACES, &LIMIT_RANGES].iter().any(|it| it.stored_kind == object.kind.as_str())
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ApiRef, Verdict>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn refresh(&self, api: &ApiState) -> Result<(), Stopped> {
         let Ok(_alone) = self.judging.try_lock() else { return Ok(()) };
         let mut live = BTreeMap::new();
@@ -136,14 +132,15 @@ impl Verdicts {
             let all = list(api, resource).await?.into_iter().filter(|(_, object)| !has_ended(&object.value));
             live.extend(all.map(|(target, object)| (target.object.clone(), (target, object))));
         }
-        self.lock().retain(|name, verdict| live.get(name).is_some_and(|(_, object)| object.heads == verdict.heads));
+        self.all.lock().retain(|name, verdict| live.get(name).is_some_and(|(_, object)| object.heads == verdict.heads));
         for (name, (target, object)) in live {
-            if self.lock().get(&name).is_none_or(|verdict| verdict.at.elapsed() > VERDICT_LIFETIME) {
+            if self.all.lock().get(&name).is_none_or(|verdict| verdict.at.elapsed() > VERDICT_LIFETIME) {
                 // A webhook that does not answer has refused nothing.
                 let refusal = review(api, &target, &object.value).await.err().filter(|status| status.code < 500);
                 let refusal = refusal.map(|status| status.message);
                 let is_merged = awaits_admission(&object.value);
-                self.lock()
+                self.all
+                    .lock()
                     .insert(name, Verdict { heads: object.heads.clone(), at: Instant::now(), refusal, is_merged });
             }
         }
@@ -190,7 +187,7 @@ async fn find_unadmitted(api: &Arc<ApiState>) -> Result<Vec<Unadmitted>, Stopped
     let work = async move { own.refresh(&own_api).await };
     // It goes on after the timeout, and fails only when the daemon stops.
     let _ = timeout(VERDICTS_TIMEOUT, tokio::spawn(api.stop.clone().run_until_cancelled_owned(Box::pin(work)))).await;
-    let all = verdicts.lock();
+    let all = verdicts.all.lock();
     let shown = |(name, Verdict { refusal, is_merged, .. }): (&ApiRef, &Verdict)| Unadmitted {
         object: name.clone(),
         refusal: refusal.clone(),

@@ -4,10 +4,10 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use skein_custom::{Checked, Part, Write};
 use skein_kube::status::Status;
+use skein_values::json::text;
 
 use super::Request;
 use crate::admit::{self, Attributes, Convert, Operation, Version};
-use crate::dial::text;
 
 impl Convert for Request<'_> {
     fn convert<'a>(&'a self, object: &'a Value, to: &'a Version) -> BoxFuture<'a, Result<Value, Status>> {

@@ -1,9 +1,10 @@
 //! The cluster's definitions, read once per change. A request sees every one that this peer had acknowledged before it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skein_crdt_state::Kind;
 use skein_custom::{Catalog, Definition, Served};
 use skein_kube::status::Status;
@@ -42,7 +43,7 @@ pub async fn now(api: &ApiState) -> Result<Arc<Definitions>, Stopped> {
 
 async fn read(api: &ApiState) -> Result<Definitions, Stopped> {
     let stored = api.backend.list(Kind::new(DEFINITION_KIND), None).await?;
-    let mut previous = api.previous_definitions.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut previous = api.previous_definitions.lock();
     let mut now = Definitions::default();
     for object in stored {
         let name = object.value["metadata"]["name"].as_str().unwrap_or("").to_owned();

@@ -7,12 +7,11 @@ use skein_kube::status::Status;
 use skein_model::custom::CLEANUP;
 use skein_model::objects::terminating::{FOREGROUND, ORPHAN};
 use skein_model::request::{WriteOp, grace};
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 
 use super::Request;
 use super::write::{Attempt, Current, RACES_LIMIT};
 use crate::backend::ApiRef;
-use crate::dial::text;
 use crate::read::{self, ServedResource};
 use crate::response::{ApiResponse, add_warnings, json_answer, status_answer};
 use crate::state::now_ms;

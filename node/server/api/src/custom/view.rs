@@ -10,11 +10,12 @@ use skein_crdt_state::Kind;
 use skein_custom::{Definition, Served, conversion};
 use skein_kube::status::Status;
 use skein_model::custom::{MISSING, Missing, STATUS_VERSION};
+use skein_values::json::text;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog;
 use crate::backend::Rendered;
-use crate::dial::{Client, text};
+use crate::dial::Client;
 use crate::response::set_version;
 use crate::state::ApiState;
 use crate::write::random_bytes;

@@ -19,11 +19,11 @@ use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
 use skein_model::custom::{self as stored, StoreError, Stored};
 use skein_model::request::{WriteError, WriteOp, WriteReply};
+use skein_values::json::text;
 use tokio::time::timeout;
 
 use super::Request;
 use crate::backend::{ApiRef, Rendered};
-use crate::dial::text;
 use crate::response::{ApiResponse, refused_otherwise};
 use crate::state::now_ms;
 use crate::{access, quotas, write};

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skein_gossip::fair_pool::{FairPool, Full};
 use skein_kube::authorize::User;
 use tokio_util::sync::CancellationToken;
@@ -88,7 +89,7 @@ impl ConnectionLimits {
 
     /// Admits a connection.
     pub fn enter(self: &Arc<Self>, address: IpAddr) -> Arc<ConnectionPermit> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let (id, open) = (state.next, Arc::<SharedState>::default());
         state.next += 1;
         state.unauthenticated.insert(id, open.clone());
@@ -103,13 +104,9 @@ impl ConnectionLimits {
     /// The authenticated clients that have a request in flight, such as a watch. The oldest connection comes first.
     #[must_use]
     pub fn busy_clients(&self) -> Vec<SocketAddr> {
-        let state = self.lock();
+        let state = self.0.lock();
         let busy = state.known.values().filter(|known| !known.is_idle());
         busy.map(|known| SocketAddr::new(known.address, known.open.port.load(Ordering::Relaxed))).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -195,7 +192,7 @@ impl ConnectionPermit {
         if self.is_authenticated.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let mut state = self.limits.lock();
+        let mut state = self.limits.0.lock();
         // Another request on the same connection may have been faster.
         if self.is_authenticated.load(Ordering::Relaxed) {
             return Ok(());
@@ -235,7 +232,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut state = self.limits.lock();
+        let mut state = self.limits.0.lock();
         state.places.remove(&self.id);
         state.unauthenticated.remove(&self.id);
         state.known.remove(&self.id);
@@ -298,7 +295,7 @@ mod tests {
         let held: Vec<_> = (0..2 * CONNECTIONS_LIMIT).map(|n| enter(&limits, n % 200, &user("pod")).unwrap()).collect();
         assert_eq!(staying(&held) + 1, CONNECTIONS_OF_USER_LIMIT, "its own oldest make room, idle ones first");
         assert!(!first.open.out.is_cancelled());
-        assert_eq!(limits.lock().known.len(), CONNECTIONS_OF_USER_LIMIT);
+        assert_eq!(limits.0.lock().known.len(), CONNECTIONS_OF_USER_LIMIT);
         drop(answered);
     }
 
@@ -315,9 +312,9 @@ mod tests {
         let alice: Vec<_> = (0..100).map(|_| enter(&limits, 7, &user("alice")).unwrap()).collect();
         let root: Vec<_> = (0..100).map(|_| enter(&limits, 7, &admin()).unwrap()).collect();
         assert_eq!((staying(&alice), staying(&root), staying(&held)), (100, 100, CONNECTIONS_LIMIT - 200));
-        assert_eq!(limits.lock().known.len(), CONNECTIONS_LIMIT);
+        assert_eq!(limits.0.lock().known.len(), CONNECTIONS_LIMIT);
         drop((held, busy, alice, root));
-        assert_eq!(limits.lock().known.len(), 0);
+        assert_eq!(limits.0.lock().known.len(), 0);
     }
 
     #[test]
@@ -355,6 +352,6 @@ mod tests {
         assert_eq!(staying(&newcomer), newcomer.len());
         let gone: Vec<_> = held.iter().filter(|permit| permit.open.out.is_cancelled()).collect();
         assert!(!gone.is_empty() && gone.iter().all(|permit| permit.address == address(1)));
-        assert!(limits.lock().places.len() <= UNAUTHENTICATED_LIMIT);
+        assert!(limits.0.lock().places.len() <= UNAUTHENTICATED_LIMIT);
     }
 }

@@ -2,8 +2,9 @@
 //! with fewer evicts the oldest permit of the heaviest user, so no user can starve others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skein_kube::authorize::User;
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +54,7 @@ impl UserQuotas {
     /// # Errors
     /// When there is none for them.
     pub fn take(self: &Arc<Self>, user: &User) -> Result<QuotaPermit, Full> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let own = state.held.get(user.name.as_str()).map_or(0, BTreeMap::len);
         if own >= self.of_user && !user.is_master() {
             return Err(Full::OfUser);
@@ -66,10 +67,6 @@ impl UserQuotas {
         state.count += 1;
         state.held.entry(Arc::clone(&name)).or_default().insert(number, out.clone());
         Ok(QuotaPermit { user_quotas: self.clone(), user: name, number, out })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -107,7 +104,7 @@ impl QuotaPermit {
 
 impl Drop for QuotaPermit {
     fn drop(&mut self) {
-        self.user_quotas.lock().free(&self.user, self.number);
+        self.user_quotas.state.lock().free(&self.user, self.number);
     }
 }
 
@@ -135,7 +132,7 @@ mod tests {
         drop(alice);
         assert!(user_quotas.take(&user("alice")).is_ok(), "what was given back can be taken again");
         drop(admin);
-        let state = user_quotas.lock();
+        let state = user_quotas.state.lock();
         assert_eq!((state.count, state.held.len()), (0, 0));
     }
 
@@ -151,7 +148,7 @@ mod tests {
         assert!(alice[0].out().is_cancelled() && bob[0].out().is_cancelled());
         // A preempted share is released only once.
         drop((alice, bob, carol));
-        assert_eq!(user_quotas.lock().count, 0);
+        assert_eq!(user_quotas.state.lock().count, 0);
     }
 
     #[test]

@@ -104,7 +104,7 @@ fn large_objects_shorten_the_log() {
         let new = Some(Arc::new(Rendered { value: value.clone().into(), ..(*rendered(stamp)).clone() }));
         hub.append(&[ProjectedChange { new, ..change("a", None, None) }]);
     }
-    assert_eq!(hub.lock().log.len(), PARSED + 7);
+    assert_eq!(hub.inner.lock().log.len(), PARSED + 7);
 }
 
 #[test]
@@ -146,8 +146,8 @@ fn a_place_that_fell_out_of_the_log_is_expired_even_if_its_stamp_came_again() {
     for stamp in [200, 1001] {
         assert_eq!(hub.subscribe(&pods(), None, after(version(stamp, 7)), no_end()).err(), Some(Refused::Expired));
     }
-    assert_eq!(hub.lock().log.len(), LOG_LIMIT);
-    assert!(hub.lock().places.len() <= 2 * LOG_LIMIT + 1);
+    assert_eq!(hub.inner.lock().log.len(), LOG_LIMIT);
+    assert!(hub.inner.lock().places.len() <= 2 * LOG_LIMIT + 1);
 }
 
 #[test]

@@ -8,13 +8,14 @@
 //!    a partition.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::outbound::{Connection, DialError, Tls, Trust};
 use axum::http::{HeaderValue, Request, header};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skein_kube::authorize::{Action, User};
 use skein_kube::discovery::Extra;
@@ -23,7 +24,7 @@ use skein_kube::resource::API_SERVICES;
 use skein_kube::status::Status;
 use skein_kube::time::rfc3339;
 use skein_values::extension::FRONT_PROXY_USER;
-use skein_values::json::elements;
+use skein_values::json::{elements, text};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
@@ -32,7 +33,7 @@ use super::verb_of;
 use crate::access;
 use crate::admit::configured::{self, is_built_in};
 use crate::backend::Stopped;
-use crate::dial::{self, ServicePort, Unanswered, text};
+use crate::dial::{self, ServicePort, Unanswered};
 use crate::response::ApiResponse;
 use crate::state::{ApiState, Call, now_ms};
 use crate::writer::{Address, Writer};
@@ -58,7 +59,7 @@ pub async fn groups(api: &ApiState) -> Result<Vec<Extra>, Stopped> {
     let configured = configured::now(api).await?;
     let mut all: Vec<&Value> = configured.api_services.iter().map(|one| &**one).filter(|one| is_remote(one)).collect();
     all.sort_by_key(|one| std::cmp::Reverse(one["spec"]["versionPriority"].as_i64()));
-    let discovered = api.discovered.lock().unwrap_or_else(PoisonError::into_inner);
+    let discovered = api.discovered.lock();
     let extra = |one: &Value| {
         let resources = discovered.get(text(&one["metadata"]["name"]));
         Extra {
@@ -171,7 +172,7 @@ async fn probe_all(api: &Arc<ApiState>) -> Result<(), Stopped> {
         conditions.extend(changed_condition(one, found.as_ref().err()).map(|condition| (name, condition)));
         discovered.extend(found.ok().map(|resources| (name.to_owned(), resources)));
     }
-    *api.discovered.lock().unwrap_or_else(PoisonError::into_inner) = discovered;
+    *api.discovered.lock() = discovered;
     for (name, condition) in conditions {
         if api.backend.is_leader().await {
             write_condition(api, name, &condition).await;

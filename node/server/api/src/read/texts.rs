@@ -9,9 +9,9 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use skein_kube::resource::{Resource, SECRETS};
 use skein_model::rendered::Identity;
 
@@ -88,14 +88,14 @@ impl Texts {
         let key = self.hasher.hash_one((resource.group, resource.version, resource.plural, object.place()));
         let is_its =
             |entry: &&mut Entry| entry.version == version && entry.resource == resource && entry.identity.is_of(object);
-        if let Some(entry) = self.lock().entries.get_mut(&key).filter(is_its) {
+        if let Some(entry) = self.inner.lock().entries.get_mut(&key).filter(is_its) {
             entry.used = now;
             return bytes.extend_from_slice(&entry.text);
         }
         let start = bytes.len();
         render(bytes);
         let text = &bytes[start..];
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         // A watch that is behind must not replace what lists need.
         let has_newer = inner.entries.get(&key).is_some_and(|entry| entry.version > version && entry.is_in_use(now));
         if has_newer || text.len() > TEXT_BYTES_LIMIT {
@@ -115,13 +115,9 @@ impl Texts {
 
     /// Frees the unused texts, so that a node which was listed once gets its memory back.
     pub(crate) fn sweep(&self, now: Instant) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.sweep(now);
         inner.entries.shrink_to_fit();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -61,7 +61,7 @@ fn a_list_larger_than_the_cache_keeps_a_part_until_it_is_unused() {
     assert_eq!([0, 5, 100].map(|seconds| missed(&texts, &large, at(seconds))), [30, 20, 20]);
     assert_eq!([110, 111, 170, 171].map(|seconds| missed(&texts, &other, at(seconds))), [5, 5, 5, 0]);
     texts.sweep(at(171) + UNUSED_AFTER);
-    assert_eq!(texts.lock().bytes, 0);
+    assert_eq!(texts.inner.lock().bytes, 0);
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn an_object_has_the_text_of_its_newest_version_alone() {
     let texts = Texts::default();
     let [old, new] = ["a", "b"].map(|value| [objects.set("ConfigMap", "m", "data.value", value, "kubectl")]);
     let misses = [&old, &new, &old, &new].map(|version| missed(&texts, version, Instant::now()));
-    assert_eq!((misses, texts.lock().entries.len()), ([1, 1, 1, 0], 1));
+    assert_eq!((misses, texts.inner.lock().entries.len()), ([1, 1, 1, 0], 1));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn secrets_and_long_texts_are_not_kept() {
     let value = json!({"data": {"value": "x".repeat(TEXT_BYTES_LIMIT)}}).into();
     let long = Rendered { value, key: None, heads: Vec::new(), stamp: 1, filled: None, managers: Managers::default() };
     listed(&texts, &CONFIG_MAPS, Form::Object, &[Arc::new(long)]);
-    assert_eq!(texts.lock().bytes, 0);
+    assert_eq!(texts.inner.lock().bytes, 0);
 }
 
 /// One part of what goes into a text changes, and all else stays.
@@ -128,7 +128,7 @@ proptest! {
             let form = others.get(form).copied().unwrap_or(Form::Object);
             let [with, without] = [&texts, &none].map(|texts| listed(texts, versions[version], form, &all));
             prop_assert_eq!(String::from_utf8(with), String::from_utf8(without));
-            let inner = texts.lock();
+            let inner = texts.inner.lock();
             prop_assert!(inner.bytes <= bytes_limit);
             prop_assert_eq!(inner.bytes, inner.entries.values().map(Entry::bytes).sum::<usize>());
         }
