@@ -26,7 +26,7 @@ use crate::structure::{FieldValidation, normalise};
 use crate::{body, convert};
 
 pub mod field_set;
-mod merge;
+pub(crate) mod merge;
 pub mod owners;
 pub mod release;
 pub mod retained;

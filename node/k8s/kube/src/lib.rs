@@ -12,6 +12,7 @@ pub mod defaults;
 pub mod discovery;
 pub mod effect;
 pub mod field_selector;
+mod legacy;
 pub mod limits;
 pub mod negotiate;
 pub mod openapi;

@@ -75,7 +75,7 @@ impl Epochs {
         short.to_bytes()
     }
 
-    /// Reads what [`Epochs::to_bytes`] wrote, or the one set that versions before it kept.
+    /// Reads what [`Epochs::to_bytes`] wrote, or a single set.
     ///
     /// # Errors
     /// When it is too long, is neither, has a set that cannot be used, or lacks the founding set.
@@ -99,10 +99,7 @@ impl Epochs {
         }
         let Document { founding, sets, turns } = match serde_json::from_slice(bytes) {
             Ok(document) => document,
-            Err(error) => {
-                let one = ClusterSecrets::from_bytes(bytes, from);
-                return one.map(Self::founded).map_err(|_| malformed(error.to_string()));
-            }
+            Err(error) => return crate::legacy::epochs(bytes, from).map_err(|_| malformed(error.to_string())),
         };
         if sets.len() > MAX_EPOCHS || turns.len() > MAX_EPOCHS {
             return Err(malformed(format!(

@@ -23,6 +23,7 @@ use skein_crdt_state::keyring::{DataKey, EpochId};
 pub mod client;
 pub mod epochs;
 pub mod file;
+mod legacy;
 pub mod seal;
 pub mod server;
 mod stable_key;
@@ -43,9 +44,8 @@ pub const MAX_CROSS_SIGNED: u8 = 4;
 const FIRST_YEAR: i32 = 2020;
 /// The CA is valid until rotated.
 const LAST_YEAR: i32 = 2119;
-/// Domain separators for the hashes derived from a set.
+/// The domain separator of a set's id.
 const ID_PURPOSE: &[u8] = b"skein epoch 1\0";
-const DATA_PURPOSE: &[u8] = b"skein data key 1\0";
 
 /// The secrets that every member needs to serve the API and read the cluster's data.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,8 +57,7 @@ pub struct ClusterSecrets {
     pub ca_key: String,
     /// The administrator's bearer token, 64 hexadecimal digits.
     pub admin_token: String,
-    /// The key that seals values, 64 hexadecimal digits. Sets from older versions lack it, and derive it from the CA
-    /// key.
+    /// The key that seals values, 64 hexadecimal digits. A stored set may lack it; decoding fills it in.
     #[serde(default)]
     pub data_key: String,
 }
@@ -171,12 +170,7 @@ impl ClusterSecrets {
         if <[u8; 32]>::from_hex(&secrets.admin_token).is_err() {
             return Err(malformed("the token is not 64 hexadecimal digits".into()));
         }
-        if secrets.data_key.is_empty() {
-            let mut hash = Sha256::new();
-            hash.update(DATA_PURPOSE);
-            hash.update(secrets.ca_key.as_bytes());
-            secrets.data_key = hex::encode(hash.finalize());
-        }
+        legacy::fill_data_key(&mut secrets);
         if <[u8; 32]>::from_hex(&secrets.data_key).is_err() {
             return Err(malformed("the data key is not 64 hexadecimal digits".into()));
         }

@@ -90,7 +90,7 @@ fn is_atomic(ty: &Ty, field: Option<&Field>) -> bool {
 
 /// The part of a path that leads to an object or map which is owned whole, if the path enters or names one. Its fields are stored and
 /// merged one by one all the same.
-pub(super) fn atomic_part<'a>(of: &'static TypeSchema, path: &'a [Element]) -> Option<&'a [Element]> {
+pub(crate) fn atomic_part<'a>(of: &'static TypeSchema, path: &'a [Element]) -> Option<&'a [Element]> {
     let mut shape = Shape::Object(of);
     for (at, element) in path.iter().enumerate() {
         shape = match (shape, element) {
@@ -103,13 +103,6 @@ pub(super) fn atomic_part<'a>(of: &'static TypeSchema, path: &'a [Element]) -> O
         }
     }
     None
-}
-
-/// A set with whatever is owned whole in place of its fields. Earlier releases noted those.
-pub(super) fn with_atomic_parts(of: &'static TypeSchema, set: &FieldSet) -> FieldSet {
-    let mut whole = FieldSet::default();
-    set.each(&mut |path| whole.insert(atomic_part(of, path).unwrap_or(path)));
-    whole
 }
 
 fn item_of(field: &'static Field, item: &Value) -> Option<Element> {

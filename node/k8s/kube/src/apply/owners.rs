@@ -66,7 +66,7 @@ pub struct FieldManager {
 pub fn owners(resource: &Resource, authored: &Authored) -> Vec<FieldManager> {
     let [mut applied, mut released] = [APPLIED, RELEASED].map(|sort| notes(authored, sort));
     for (_, set) in applied.values_mut().chain(released.values_mut()).flatten() {
-        *set = merge::with_atomic_parts(resource.schema, set);
+        *set = crate::legacy::with_atomic_parts(resource.schema, set);
     }
     let mut found: BTreeMap<(Operation, &str), (u64, FieldSet)> = BTreeMap::new();
     let positions = positions(resource, authored);
