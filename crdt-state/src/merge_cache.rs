@@ -4,9 +4,10 @@
 //! done once. A cache never changes a result, only how long it takes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use automerge::{Automerge, Change};
+use parking_lot::Mutex;
 
 use crate::object::ObjectState;
 use crate::opened::Opened;
@@ -65,7 +66,7 @@ impl MergeCache {
     /// The loaded document of a state, a copy.
     pub(crate) fn document(&self, state: &ObjectState) -> Automerge {
         let name = (state.key().clone(), state.version());
-        if let Some(doc) = self.lock().documents.get(&name) {
+        if let Some(doc) = self.0.lock().documents.get(&name) {
             return doc.clone();
         }
         let mut doc = Automerge::new();
@@ -78,7 +79,7 @@ impl MergeCache {
     }
 
     pub(crate) fn keep_document(&self, state: &ObjectState, doc: Automerge) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let limit = inner.limits.documents;
         inner.documents.put((state.key().clone(), state.version()), doc, limit);
     }
@@ -88,42 +89,42 @@ impl MergeCache {
         if state.checkpoint().is_some() {
             return None;
         }
-        self.lock().merges.get(&(state.key().clone(), state.version(), *change)).cloned()
+        self.0.lock().merges.get(&(state.key().clone(), state.version(), *change)).cloned()
     }
 
     /// Whether results of merges are kept, and so shared.
     pub(crate) fn keeps_merges(&self) -> bool {
-        self.lock().limits.merges > 0
+        self.0.lock().limits.merges > 0
     }
 
     pub(crate) fn keep_merged(&self, state: &ObjectState, change: &WriteId, merged: Arc<ObjectState>) {
         if state.checkpoint().is_some() {
             return;
         }
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let limit = inner.limits.merges;
         inner.merges.put((state.key().clone(), state.version(), *change), merged, limit);
     }
 
     /// Whether a signature is known to be good, by the envelope's digest; with the envelope as it was read, if it was kept.
     pub(crate) fn verified(&self, digest: &[u8; 32]) -> Option<Option<Opened>> {
-        self.lock().signatures.get(digest).cloned()
+        self.0.lock().signatures.get(digest).cloned()
     }
 
     /// Whether verified envelopes are kept as they were read.
     pub(crate) fn shares_envelopes(&self) -> bool {
-        self.lock().limits.shares_envelopes
+        self.0.lock().limits.shares_envelopes
     }
 
     pub(crate) fn keep_verified(&self, digest: [u8; 32], opened: &Opened) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let (limit, shares) = (inner.limits.signatures, inner.limits.shares_envelopes);
         inner.signatures.put(digest, shares.then(|| opened.clone()), limit);
     }
 
     /// Remembers that a batch's signature is valid; [`MergeCache::verified`] finds it.
     pub(crate) fn keep_verified_batch(&self, digest: [u8; 32]) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let limit = inner.limits.signatures;
         inner.signatures.put(digest, None, limit);
     }
@@ -131,12 +132,7 @@ impl MergeCache {
     /// How many documents are kept.
     #[cfg(test)]
     pub(crate) fn documents(&self) -> usize {
-        self.lock().documents.entries.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing panics while it is held, and what it holds is only ever a copy of a pure result.
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.0.lock().documents.entries.len()
     }
 }
 

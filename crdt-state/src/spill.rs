@@ -7,9 +7,10 @@
 //!    for a smaller one. The next start reads them from the rows again.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytestring::ByteString;
+use parking_lot::Mutex;
 
 use crate::sealed::ValueContext;
 use crate::{Body, ClusterId, Envelope, Keyring};
@@ -81,11 +82,11 @@ impl LargeValue {
 
     /// Takes the same value under another key.
     pub(crate) fn reseal(&self, sealed: SealedValue) {
-        *self.sealed.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(sealed);
+        *self.sealed.lock() = Arc::new(sealed);
     }
 
     fn sealed(&self) -> Arc<SealedValue> {
-        self.sealed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.sealed.lock().clone()
     }
 
     pub(crate) fn envelope(&self) -> Arc<Envelope> {
