@@ -49,7 +49,7 @@ pub struct Message<'a> {
     pub decided: Option<u64>,
     /// The change holds the whole object and replaces earlier decisions; see [`snapshot`](crate::snapshot). Decided writes only.
     pub snapshot: bool,
-    /// Names the command that a person's write belongs to; empty for other writes. Releases 1 and 2 ignore it.
+    /// Names the command that a person's write belongs to; empty for other writes.
     pub session: &'a str,
 }
 

@@ -188,7 +188,6 @@ pub struct Store {
     batch: Option<batch::Batch>,
     /// How many of this run's proposals have an unknown fate.
     abandoned_proposals: u64,
-    has_format_2: bool,
     records: Vec<Record>,
 }
 
@@ -229,7 +228,6 @@ impl Store {
             fold_after: FOLD_AFTER,
             batch: None,
             abandoned_proposals: 0,
-            has_format_2: false,
             records: Vec::new(),
         }
     }
@@ -391,12 +389,6 @@ impl Store {
     #[must_use]
     pub fn drained(&self) -> u64 {
         self.drained
-    }
-
-    /// Whether the disk holds, or is about to hold, a checkpoint, a floor or a batch. The first release cannot read these.
-    #[must_use]
-    pub fn has_format_2(&self) -> bool {
-        self.has_format_2
     }
 
     /// Whether anything must be written to disk.

@@ -29,7 +29,7 @@ pub const MAX_CHANGE_BYTES: usize = 64 * 1024;
 pub const MAX_OPERATIONS: usize = 2 * crate::layout::MAX_LEAVES;
 /// The greatest operation counter; beyond it Automerge's own arithmetic is near its end.
 pub const MAX_OP_COUNTER: u64 = 1 << 31;
-/// The most changes one object may hold at once, which the first release insists on. Compaction keeps it far below.
+/// The most changes one object may hold at once. Compaction keeps it far below.
 pub const MAX_CHANGES: usize = 100_000;
 
 const NOT_NEXT: ValidationError = ValidationError::Contradicts("its sequence number is not the actor's next");

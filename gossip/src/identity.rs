@@ -9,8 +9,6 @@
 //! 4. The newcomer is refused, unless the user has declared it the original, which raises its generation.
 //! 5. Peers can disagree about which machine came first. So a running node gives up only after a *final* refusal: one by the quorate
 //!    leader, in favour of the quorate leader, or in favour of a higher generation.
-//!
-//! Releases without this protocol are not asked, and are accepted.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -12,7 +12,6 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 use skein_gossip::random;
 use skein_model::reachability::DaemonLink;
-use skein_model::release::Feature;
 use skein_model::runtime::ContainerRef;
 
 use crate::aftermath::Database;
@@ -41,12 +40,11 @@ pub(crate) struct BrokenLinks {
 }
 
 impl BrokenLinks {
-    /// Breaks some, if the knobs ask for that and the cluster is of one site and has this release.
+    /// Breaks some, if the knobs ask for that and the cluster is of one site .
     pub(crate) fn strike(world: &mut World) -> Option<Self> {
         let up = world.up();
         let nodes = || up.iter().filter_map(|host| world.hosts[*host].node.as_ref());
-        let is_promised = !world.knobs.sites && nodes().all(|node| node.features().has(Feature::Detours));
-        let leader = world.host_of(&nodes().next()?.leadership().leader?).filter(|_| is_promised)?;
+        let leader = world.host_of(&nodes().next()?.leadership().leader?).filter(|_| !world.knobs.sites)?;
         let database = Database::find(world);
         let rng = &mut random::from_seed(world.knobs.seed ^ 0x6c69_6e6b);
         let mut pairs: Vec<[usize; 2]> = up.iter().flat_map(|a| up.range(a + 1..).map(move |b| [*a, *b])).collect();

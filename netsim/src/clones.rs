@@ -38,11 +38,11 @@ fn is_quorate_leader(node: &Node) -> bool {
 }
 
 impl ClonedHost {
-    /// Copies a disk, preferably that of a database's primary, if the knobs ask for that and the cluster has this release.
+    /// Copies a disk, preferably that of a database's primary, if the knobs ask for that .
     pub(crate) fn strike(world: &World) -> Option<Self> {
         let up = world.up();
         let has_majority = up.iter().filter_map(|host| world.hosts[*host].node.as_ref()).any(is_quorate_leader);
-        if !world.knobs.clones || up.len() < 2 || !has_majority || up.iter().any(|host| world.is_outdated(*host)) {
+        if !world.knobs.clones || up.len() < 2 || !has_majority {
             return None;
         }
         let any = up.iter().copied().choose(&mut random::from_seed(world.knobs.seed ^ 0x636c_6f6e));

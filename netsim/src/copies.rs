@@ -141,7 +141,7 @@ impl Copies {
             };
             (volume.clone(), observed)
         };
-        Inventory { key: [0; 32], can_freeze: Some(true), copies: self.disk.iter().map(observed).collect() }
+        Inventory { key: [0; 32], can_freeze: None, copies: self.disk.iter().map(observed).collect() }
     }
 }
 

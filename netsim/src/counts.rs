@@ -29,8 +29,6 @@ pub enum Excuse {
     NoCandidate,
     /// The workload has had another partition policy.
     PolicyChanged,
-    /// The cluster has not agreed on the release that makes the promise.
-    EarlierRelease,
     /// The pod needs a lease.
     NeedsLease,
     /// The pod was not ready: it had only just started, or its engine did not answer.

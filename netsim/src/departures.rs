@@ -49,8 +49,7 @@ impl Departures {
     /// Switches the first machine off, if the knobs ask for that and the cluster is of one site and has voters to spare.
     pub(crate) fn strike(world: &mut World) -> Option<Self> {
         let is_promised = world.knobs.departures > 0 && world.knobs.demote_after_ms > 0 && !world.knobs.sites;
-        let is_current = world.up().iter().all(|host| !world.is_outdated(*host));
-        let voters = agreed_voters(world).filter(|_| is_promised && is_current)?;
+        let voters = agreed_voters(world).filter(|_| is_promised)?;
         if voters.len() <= MIN_VOTERS || !voters.is_subset(&world.up()) {
             return None;
         }

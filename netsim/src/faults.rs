@@ -189,10 +189,6 @@ pub fn mend(world: &mut World) {
         world.repair(number);
         world.hosts[number].disk.fail(None);
         world.engine_answers(number, true);
-        // Most kinds run only once all are upgraded.
-        if world.is_outdated(number) && world.knobs.kinds != crate::workload::kinds::Kinds::Nothing {
-            world.kill(number);
-        }
         world.boot(number);
     }
 }

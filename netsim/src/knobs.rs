@@ -7,7 +7,6 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use skein_gossip::injected::Bug;
 use skein_gossip::{Rng, random};
-use skein_model::release::SUPPORTED_RELEASE;
 
 use crate::link::profile::Network;
 use crate::overrides;
@@ -53,10 +52,10 @@ pub struct Knobs {
     pub removal_every_ms: u64,
     /// How many of a thousand writes to a ConfigMap delete it.
     pub config_deletes_permille: u64,
-    /// Whether daemons are of an earlier release until they start again, and so work together with later ones for a while.
+    /// Whether daemons are of the previous release until they start again, so that the cluster switches during the run.
     pub upgrades: bool,
-    /// The number of that release: the first, which lacks the most, or the last, which users upgrade from.
-    pub upgrades_from: u32,
+    /// Whether machines can freeze pods. Without that, a pod on a replicated volume has a lease.
+    pub freezers: bool,
     /// Whether machines have a pod network, with hardly more subnets than there are nodes, and users make Services.
     pub networks: bool,
     /// Whether the hosts are at several [sites](crate::sites). That needs `removal_every_ms=0`, and it turns `upgrades` off.
@@ -309,7 +308,7 @@ impl Knobs {
         // A stream of their own, which leaves the other knobs as they are.
         let of_sites = &mut random::from_seed(seed ^ 0x7369_7465);
         let of_trash = &mut random::from_seed(seed ^ 0x7472_6173);
-        let of_release = &mut random::from_seed(seed ^ 0x7265_6c65);
+        let of_freezers = &mut random::from_seed(seed ^ 0x7265_6c65);
         let of_defects = &mut random::from_seed(seed ^ 0x6465_6665);
         let of_restarts = &mut random::from_seed(seed ^ 0x7265_7374);
         let has_restarts = seed >= FIRST_WITH_RESTARTS;
@@ -338,7 +337,7 @@ impl Knobs {
             removal_every_ms,
             config_deletes_permille: sometimes(rng, 50..400),
             upgrades: rng.random_bool(0.5),
-            upgrades_from: if of_release.random_bool(0.25) { SUPPORTED_RELEASE - 1 } else { 1 },
+            freezers: of_freezers.random_bool(0.75),
             networks: rng.random_bool(0.5),
             sites: !has_removals && nodes >= FEWEST_WITH_SITES && of_sites.random_bool(0.9),
             site_fault_every_ms: of_sites.random_range(6_000..12_000),
@@ -389,7 +388,7 @@ impl Knobs {
             observers: 0,
             removal_every_ms: 0,
             upgrades: false,
-            upgrades_from: 1,
+            freezers: true,
             networks: false,
             sites: false,
             trash_every_ms: 0,

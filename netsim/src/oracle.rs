@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use skein_crdt_state::{Hlc, ObjectKey, ObjectState, WriteId, snapshot};
 use skein_gossip::NodeId;
-use skein_model::release::{Feature, Features};
 use skein_model::request::{RequestId, WriteError, WriteOp, WriteReply};
 
 use crate::counts::Excuse;
@@ -44,8 +43,6 @@ pub struct UserWrite {
     pub stamp: Option<Hlc>,
     /// The host that wrote it: the peer, or the one that decided it.
     pub author: usize,
-    /// Whether its peer ran a release that reserves names, and knew that the cluster does.
-    pub reserves_names: bool,
     /// Whether it is a strict account's.
     pub is_strict: bool,
 }
@@ -102,7 +99,7 @@ impl Oracle {
     }
 
     /// Records a request.
-    pub fn asked(&mut self, id: RequestId, peer: usize, op: WriteOp, now_us: u64, release: u32) {
+    pub fn asked(&mut self, id: RequestId, peer: usize, op: WriteOp, now_us: u64) {
         let (answer, held_by) = (Answer::Unknown, Vec::new());
         self.asked.insert(
             id,
@@ -115,7 +112,6 @@ impl Oracle {
                 held_by,
                 stamp: None,
                 author: peer,
-                reserves_names: Features::of(release).has(Feature::ReservedNames),
                 is_strict: false,
             },
         );

@@ -8,7 +8,6 @@ use rand::RngExt;
 use skein_core::node::{Input, Node};
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
 use skein_model::lease::TAKEOVER;
-use skein_model::release::Feature;
 use skein_model::request::WriteOp;
 use skein_model::votes::{CHOICE, CHOICE_KEY};
 use skein_model::witness::SECRET;
@@ -182,7 +181,7 @@ pub(crate) fn check(world: &World) -> Option<String> {
     if !applies(world) || !world.counter.judges("pair", lacks_majority(world).then_some(Excuse::NoMajority)) {
         return None;
     }
-    nodes.iter().filter(|node| node.features().has(Feature::Witness)).find_map(|node| {
+    nodes.iter().find_map(|node| {
         let votes = node.votes();
         let holds = if votes.has_witness {
             let is_fresh = world.witness.markers.iter().all(|pair| !world.witness.claims.contains_key(pair));

@@ -148,9 +148,7 @@ fn request(world: &mut World, peer: usize, op: WriteOp) -> (RequestId, WriteRequ
     world.workload.next += 1;
     let id = world.workload.next;
     world.trace.line(world.now_us, format_args!("h{peer} request {id}: {}", describe(&op)));
-    // A machine that has joined with an earlier release knows the agreed number, and has none of its features.
-    let release = world.hosts[peer].node.as_ref().map_or(0, |node| node.release().min(node.status().speaks));
-    world.oracle.asked(id, peer, op.clone(), world.now_us, release);
+    world.oracle.asked(id, peer, op.clone(), world.now_us);
     // What is requested of one peer in one instant is one operation.
     let node = world.hosts[peer].keys.node_id();
     let session = (world.knobs.undo_permille > 0).then(|| Session::new(&format!("{peer} {}", world.now_us), &node));

@@ -54,11 +54,13 @@ mod public;
 mod restart;
 mod stopping;
 mod uninstall;
+mod upgrade;
 mod volume_replicas;
 
 pub use features::{routes, socket_routes};
 pub use fixed::{FixedSetting, fixed_settings};
 pub use uninstall::clean_up;
+pub use upgrade::UpgradeError;
 
 /// The options of `skein up` and `skein join`.
 #[derive(Debug, Clone)]
@@ -190,6 +192,9 @@ pub enum DaemonError {
         /// The token's.
         wanted: ClusterId,
     },
+    /// A peer is too old.
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeError),
     /// A setting cannot be followed any more.
     #[error(transparent)]
     Fixed(#[from] FixedSetting),

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use skein_core::node::{is_format_2_row, is_founding_row};
+use skein_core::node::is_founding_row;
 use skein_crdt_state::Record;
 use skein_crdt_state::store::tables;
 use tracing::{debug, error};
@@ -281,7 +281,7 @@ impl Drop for Disk {
 fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Request>, mut written: impl FnMut(Written)) {
     // After an error the database takes nothing more until it has been opened again; then there is none here.
     let mut open = Some(database);
-    // The first release would overlook the log, so it is used only once that release refuses this disk.
+    // A run's first batch has the store format. That must be in the database, where any program looks, before anything is in the log.
     let mut use_log = false;
     let mut refuses = false;
     while let Some(first) = next_request(incoming, &mut open) {
@@ -302,11 +302,10 @@ fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Request>,
         }
         let (from, until) = (batches[0].number, batches.last().map_or(0, |batch| batch.number));
         let records = batches.iter().flat_map(|batch| batch.records.iter());
-        use_log = use_log || records.clone().any(is_format_2_row);
         let updates = records.map(|record| (row_key(record.table, &record.key), record.value.clone())).collect();
         match write(dir, &mut open, updates, use_log) {
             Ok(()) => {
-                refuses = false;
+                (refuses, use_log) = (false, true);
                 debug!(from, until, "batches on disk");
                 written(Written::Until(until));
             }

@@ -21,7 +21,6 @@ impl Store {
             let envelopes: Vec<&Envelope> = changes.iter().map(|(opened, _)| &**opened.envelope()).collect();
             Envelope::sign_together(&self.identity.keys, &self.identity.cluster, &envelopes);
             for (opened, row) in changes {
-                self.has_format_2 |= opened.envelope().is_batched();
                 self.records[*row].value = Some(opened.encoded());
             }
         }
@@ -39,7 +38,6 @@ impl Store {
 
     /// Queues a change's row for the disk. In a batch its value is filled in once it is signed.
     pub(super) fn record_change(&mut self, key: Arc<[u8]>, opened: &Opened) {
-        self.has_format_2 |= opened.envelope().is_batched();
         if let Some(batch) = &mut self.batch {
             batch.push((opened.clone(), self.records.len()));
         }
@@ -79,7 +77,7 @@ mod tests {
             let mut again = store(1, 2);
             again.restore(NOW, rows.map(|row| (row.table.into(), row.key.to_vec(), row.value.unwrap().to_vec())));
             for store in [&a, &b, &again] {
-                assert_eq!((store.state_hash(), store.has_format_2()), (a.state_hash(), count > 1));
+                assert_eq!(store.state_hash(), a.state_hash());
             }
         }
     }

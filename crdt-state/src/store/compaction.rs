@@ -151,7 +151,6 @@ impl Store {
             key: change_row(key, id).into(),
             value: incoming.map(|incoming| incoming.encode().into()),
         }));
-        self.has_format_2 = true;
         self.compaction.due.remove(key);
         Some(Arc::new(after))
     }
@@ -217,7 +216,6 @@ impl Store {
         rows: impl Iterator<Item = &'a Opened>,
     ) -> Option<Arc<ObjectState>> {
         let Body::Checkpoint(checkpoint) = opened.body() else { return None };
-        self.has_format_2 = true;
         let by_hash = |opened: &Opened| match opened.body() {
             Body::Change { chunk, .. } => Some((validation::check_chunk(chunk).ok()?, opened.clone())),
             _ => None,

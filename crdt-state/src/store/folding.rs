@@ -97,7 +97,6 @@ impl Store {
         let Some(superseded) = self.incarnations.floors.insert(floor, envelope) else { return Received::Known };
         superseded.into_iter().for_each(|id| self.record_floor(family, id, None));
         self.record_floor(family, envelope.digest(), Some(opened.encoded()));
-        self.has_format_2 = true;
         let ended: Vec<ObjectKey> = self.keys_within(family).filter(|key| !self.could_live(key)).cloned().collect();
         for key in ended {
             // Unlike a tombstone, a floor does not list what its author had seen.

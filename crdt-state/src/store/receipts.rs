@@ -6,7 +6,7 @@
 //! 3. A deletion that waits for finalizers is finished by a leader, which may have seen more than the request did. So the request
 //!    notes its receipts on the object, and the tombstones of the object and of its children repeat those.
 //! 4. A tombstone replaces that of its name's previous incarnation, so it repeats the receipts of that as far as they fit.
-//! 5. A receipt has the size of a hash, and stands among the tombstone's hashes. Earlier releases look only for hashes that they know.
+//! 5. A receipt has the size of a hash, and stands among the tombstone's hashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -82,7 +82,6 @@ impl Store {
                 Err(error) => damaged.push(damage(&table, (key, value), error.to_string())),
             }
         }
-        self.has_format_2 = by_table.values().flatten().any(|(_, opened)| opened.envelope().is_batched());
         let kept = [tables::MEMBERS, tables::MEMBERS_COPY].map(|table| by_table.get(table).map_or(0, Vec::len));
         self.skip_used_boots(by_table.values().flatten().map(|(_, opened)| &**opened.envelope()));
         // Members first, since unknown authors are rejected; then deletions, so that deleted objects stay deleted.

@@ -31,7 +31,7 @@ impl NetConfig {
             keypair,
             listen,
             advertise: Vec::new(),
-            agent_version: concat!("skein/", env!("CARGO_PKG_VERSION")).to_owned(),
+            agent_version: crate::version::AGENT_VERSION.to_owned(),
             mdns: false,
             reports_non_members: false,
             generation: 0,

@@ -10,6 +10,7 @@ mod relay;
 mod strangers;
 mod streams;
 mod swarm;
+mod versions;
 mod vetting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +80,11 @@ pub(crate) enum Command {
         addrs: Vec<SocketAddr>,
         intent: Intent,
         reply: oneshot::Sender<Verdict>,
+    },
+    CheckVersion {
+        peer: NodeId,
+        addrs: Vec<SocketAddr>,
+        reply: oneshot::Sender<Option<String>>,
     },
     Shutdown(oneshot::Sender<()>),
 }
@@ -205,6 +211,7 @@ impl Driver {
             }
             Command::Meet { addr, reply } => self.meet(addr, reply),
             Command::Probe { peer, addrs, intent, reply } => self.probe(peer, addrs, intent, reply),
+            Command::CheckVersion { peer, addrs, reply } => self.check_version(peer, addrs, reply),
             // Handled by the loop, which it ends.
             Command::Shutdown(_) => {}
         }
@@ -255,11 +262,21 @@ impl Driver {
                     self.announced(&peer, &addr).await;
                 }
             }
-            SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received { peer_id, info, .. })) => {
+            SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received {
+                peer_id,
+                connection_id,
+                info,
+            })) => {
+                self.identified(&peer_id, connection_id, &info.agent_version).await;
                 // Cap the addresses accepted from one peer.
                 for addr in info.listen_addrs.iter().take(16) {
                     self.introduced(&peer_id, addr).await;
                 }
+            }
+            SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Error {
+                peer_id, connection_id, ..
+            })) => {
+                self.identified(&peer_id, connection_id, "").await;
             }
             _ => {}
         }
@@ -439,6 +456,7 @@ impl Driver {
         let peers: Vec<_> = self.peers.keys().copied().collect();
         for peer in peers {
             if self.shared.is_member(&peer) {
+                self.refuse_if_outdated(peer).await;
                 self.open_lanes(peer);
             } else if self.peers.get(&peer).is_some_and(|entry| entry.link().is_some()) {
                 self.disconnect(peer).await;

@@ -42,7 +42,7 @@ pub enum NetEvent {
         /// What carries it at first.
         route: Route,
     },
-    /// What carries a link that is up: soon after it has come up, and when that changes. Never of a link to an earlier release.
+    /// What carries a link that is up: soon after it has come up, and when that changes.
     Measured {
         /// The member.
         peer: NodeId,
@@ -70,6 +70,13 @@ pub enum NetEvent {
         peer: NodeId,
         /// The refused machine's address; `None` behind a relay.
         clone: Option<IpAddr>,
+    },
+    /// A member was refused because its daemon is too old. Repeated whenever that member connects.
+    Outdated {
+        /// The member.
+        peer: NodeId,
+        /// Its version, such as `0.5.0`.
+        version: String,
     },
     /// A member has refused this node, because another machine has its identity.
     RefusedAsClone {

@@ -166,12 +166,20 @@ impl NetHandle {
         }
     }
 
-    /// Asks a member whether it accepts this machine under its identity, without making a link. `None`: the member is unreachable, is of
-    /// an earlier release, or does not know this node.
+    /// Asks a member whether it accepts this machine under its identity, without making a link. `None`: the member is unreachable, or
+    /// does not know this node.
     pub async fn probe(&self, peer: NodeId, addrs: Vec<SocketAddr>, intent: Intent) -> Option<Verdict> {
         let (reply, verdict) = oneshot::channel();
         self.command(Command::Probe { peer, addrs, intent, reply });
         tokio::time::timeout(ADMISSION_LIMIT, verdict).await.ok()?.ok()
+    }
+
+    /// The version of a peer, if that is too old to work beside this node. `None`: the version is supported, or the peer has not responded
+    /// within two seconds. The peer need not be a member, and `addrs` may be empty if it is connected.
+    pub async fn outdated_version(&self, peer: NodeId, addrs: Vec<SocketAddr>) -> Option<String> {
+        let (reply, version) = oneshot::channel();
+        self.command(Command::CheckVersion { peer, addrs, reply });
+        tokio::time::timeout(crate::VERSION_CHECK_LIMIT, version).await.ok()?.ok()?
     }
 
     /// Sets whether this node is the quorate leader, whose links decide between a machine and its clone.

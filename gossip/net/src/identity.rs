@@ -28,7 +28,7 @@ pub(crate) enum Call {
 pub(crate) enum Step {
     /// The peer has sent a request.
     Requested(Request, Responder),
-    /// This node's hello is over. `None`: the peer lacks the protocol, or does not know this node as a member.
+    /// This node's hello is over. `None`: the peer is outdated, or does not know this node as a member.
     Greeted(Option<Verdict>),
     /// The peer's old connection has responded, or has been silent for too long.
     Checked { hello: Hello, old: ConnectionId, holder: Option<Holder>, responder: Responder },

@@ -15,12 +15,13 @@
 
 use std::future::Future;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use libp2p::swarm::ConnectionId;
+use parking_lot::Mutex;
 use skein_gossip::bucket::{Flow, Pace};
 use skein_gossip::{Instant, NodeId, Offence};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -74,7 +75,7 @@ impl Flows {
 
     fn frame(&self, now: Instant, lane: Lane, bytes: usize) -> Pace {
         let flow = if lane == Lane::Control { &self.control } else { &self.bulk };
-        flow.lock().unwrap_or_else(PoisonError::into_inner).frame(now, bytes)
+        flow.lock().frame(now, bytes)
     }
 }
 

@@ -26,6 +26,7 @@ mod path;
 mod refusal;
 mod shared;
 mod sniff;
+mod version;
 mod window;
 
 #[cfg(test)]

@@ -92,9 +92,11 @@ pub const DOUBT_AFTER: Duration = Duration::from_secs(4);
 pub const SILENCE_LIMIT: Duration = Duration::from_secs(8);
 /// How long two connections with one peer are kept before the older ones are closed.
 pub const DUPLICATE_LIFETIME: Duration = Duration::from_secs(5);
-/// When the side with the higher id closes them, if the other has not. Two machines with one key and an earlier release each see a
+/// When the side with the higher id closes them, if the other has not. Two machines with one key may each see a
 /// single connection, and the one that is sent nothing learns of the other only by connecting again.
 pub const DUPLICATE_LIMIT: Duration = Duration::from_secs(8);
+/// How long a check of a peer's version waits for the peer.
+pub const VERSION_CHECK_LIMIT: Duration = Duration::from_secs(2);
 /// Events that may wait for the daemon. At the limit reading from peers pauses.
 pub const EVENT_QUEUE: usize = 4096;
 /// Commands that may wait for the network; more are dropped and counted.

@@ -4,20 +4,20 @@
 //!    LAN would pass for two sites.
 //! 2. Once a connection is a link, each side opens `/skein/path/1` and writes the two ends of its socket: its own address and the other's,
 //!    16 bytes each, and the other's port. If they are not the reader's own two, swapped, something on the way translates them.
-//! 3. Earlier releases refuse that protocol. Nothing is reported of a link to them.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::tcp::tokio::TcpStream;
+use parking_lot::Mutex;
 use skein_gossip::NodeId;
 
 /// The round trip is read at each of a socket's first reads, so that it is known by the time the link is up; then this often.
@@ -120,19 +120,15 @@ pub(crate) struct Sockets(Arc<Mutex<BTreeMap<SocketAddr, Vec<Arc<Socket>>>>>);
 impl Sockets {
     /// The newest socket to an address.
     pub(crate) fn to(&self, other: SocketAddr) -> Option<Arc<Socket>> {
-        self.lock().get(&canonical(other))?.last().cloned()
+        self.0.lock().get(&canonical(other))?.last().cloned()
     }
 
     /// Lists a socket for as long as the result lives.
     pub(crate) fn watch(&self, stream: TcpStream) -> io::Result<Watched> {
         let ends = Ends { own: stream.0.local_addr()?.ip().to_canonical(), other: canonical(stream.0.peer_addr()?) };
         let socket = Arc::new(Socket { ends, lowest_us: AtomicU64::new(u64::MAX) });
-        self.lock().entry(ends.other).or_default().push(socket.clone());
+        self.0.lock().entry(ends.other).or_default().push(socket.clone());
         Ok(Watched { stream, socket, sockets: self.clone(), first_reads: FIRST_READS, read_at: Instant::now() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Vec<Arc<Socket>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -151,7 +147,7 @@ pub(crate) struct Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        let mut all = self.sockets.lock();
+        let mut all = self.sockets.0.lock();
         let Some(alike) = all.get_mut(&self.socket.ends.other) else { return };
         alike.retain(|socket| !Arc::ptr_eq(socket, &self.socket));
         if alike.is_empty() {

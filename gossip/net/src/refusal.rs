@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use skein_gossip::offences::Offences;
 use skein_gossip::once::LogThrottle;
 use skein_gossip::{Instant, NodeId, Offence};
@@ -133,7 +133,7 @@ impl Guard {
         if let Some(counter) = Refusal::ALL.iter().position(|known| *known == refusal) {
             self.refusals[counter].add(1);
         }
-        if let Some(unsaid) = lock(&self.log_throttle).should_log(now, (source.to_string(), refusal.name())) {
+        if let Some(unsaid) = self.log_throttle.lock().should_log(now, (source.to_string(), refusal.name())) {
             tracing::warn!(%source, reason = refusal.name(), unsaid, "refused");
         }
     }
@@ -143,28 +143,28 @@ impl Guard {
         if let Some(counter) = Offence::ALL.iter().position(|known| *known == offence) {
             self.offence_counts[counter].add(1);
         }
-        if let Some(unsaid) = lock(&self.log_throttle).should_log(now, (peer.to_string(), offence.name())) {
+        if let Some(unsaid) = self.log_throttle.lock().should_log(now, (peer.to_string(), offence.name())) {
             let reason = offence.name();
             tracing::warn!(%peer, reason, what, unsaid, "a member broke the protocol, its connection was dropped");
         }
-        let refused = lock(&self.offences).record(now, peer, offence);
+        let refused = self.offences.lock().record(now, peer, offence);
         self.any.fetch_or(refused.is_some(), Ordering::Relaxed);
         refused
     }
 
     /// Whether a member is banned.
     pub(crate) fn is_banned(&self, now: Instant, peer: &NodeId) -> bool {
-        self.any.load(Ordering::Relaxed) && lock(&self.offences).is_banned(now, peer)
+        self.any.load(Ordering::Relaxed) && self.offences.lock().is_banned(now, peer)
     }
 
     /// The banned members.
     pub(crate) fn refused(&self, now: Instant) -> Vec<NodeId> {
-        lock(&self.offences).refused(now).collect()
+        self.offences.lock().refused(now).collect()
     }
 
     /// Records a member's address, whose handshakes then do not compete with non-members'.
     pub(crate) fn learn(&self, address: IpAddr) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         if known.len() >= KNOWN_ADDRESSES && !known.contains(&address) {
             known.clear();
         }
@@ -173,16 +173,12 @@ impl Guard {
 
     /// Whether a member is, or was, at this address.
     pub(crate) fn knows(&self, address: IpAddr) -> bool {
-        self.known.read().unwrap_or_else(PoisonError::into_inner).contains(&address)
+        self.known.read().contains(&address)
     }
 
     pub(crate) fn counts(&self) -> (Refusals, OffenceCounts) {
         (self.refusals.each_ref().map(Counter::get), self.offence_counts.each_ref().map(Counter::get))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

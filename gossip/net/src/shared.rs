@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{PoisonError, RwLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use skein_gossip::NodeId;
 use tokio::sync::mpsc;
 
@@ -108,7 +108,7 @@ impl Shared {
     pub(crate) fn send(&self, peer: &NodeId, lane: Lane, bytes: Bytes) {
         let fits = !bytes.is_empty() && bytes.len() <= lane.max_frame();
         let queued = fits && {
-            let all = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+            let all = self.queues.read();
             all.get(peer).is_some_and(|queues| {
                 let queue = match lane {
                     Lane::Control => &queues.control,
@@ -123,7 +123,7 @@ impl Shared {
     }
 
     pub(crate) fn set_queues(&self, peer: NodeId, queues: Option<Queues>) {
-        let mut all = self.queues.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.queues.write();
         match queues {
             Some(queues) => all.insert(peer, queues),
             None => all.remove(&peer),
@@ -132,18 +132,18 @@ impl Shared {
     }
 
     pub(crate) fn clear_queues(&self) {
-        self.queues.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.queues.write().clear();
     }
 
     pub(crate) fn announce(&self, addr: SocketAddr) -> bool {
-        self.announced.write().unwrap_or_else(PoisonError::into_inner).insert(addr)
+        self.announced.write().insert(addr)
     }
 
     pub(crate) fn withdraw(&self, addr: &SocketAddr) {
-        self.announced.write().unwrap_or_else(PoisonError::into_inner).remove(addr);
+        self.announced.write().remove(addr);
     }
 
     pub(crate) fn announced(&self) -> Vec<SocketAddr> {
-        self.announced.read().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+        self.announced.read().iter().copied().collect()
     }
 }

@@ -27,6 +27,7 @@ use crate::{
 mod circuits;
 mod clones;
 mod limits;
+mod versions;
 
 const PATIENCE: Duration = Duration::from_secs(15);
 

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::{Kind, ObjectState, Scalar, Store};
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
-use skein_model::release::Feature;
 use skein_netplan::objects::range_of;
 use skein_netplan::service::SERVICE_KIND;
 
@@ -16,8 +15,7 @@ use crate::world::World;
 /// Finds a duplicate or missing allocation.
 pub(super) fn check(world: &World) -> Option<String> {
     let node = world.hosts.iter().find_map(|host| host.node.as_ref())?;
-    // While some daemons are of an earlier release there is no pod network.
-    if !world.knobs.networks || !node.features().has(Feature::PodNetwork) {
+    if !world.knobs.networks {
         return None;
     }
     if range_of(node.store()).is_none() {

@@ -41,7 +41,7 @@ pub(super) fn check(world: &World) -> Option<String> {
 /// Two creates of one incarnation that both succeeded, though neither was warned of that.
 pub(super) fn check_creates(world: &World) -> Option<String> {
     let mut earlier: BTreeMap<&ObjectKey, &UserWrite> = BTreeMap::new();
-    let is_reserved = |asked: &UserWrite| asked.reserves_names && matches!(asked.op, WriteOp::Create { .. });
+    let is_reserved = |asked: &UserWrite| matches!(asked.op, WriteOp::Create { .. });
     for (second, reply) in world.oracle.acknowledged().filter(|(asked, _)| is_reserved(asked)) {
         let is_warned = reply.warnings.iter().any(|warning| warning == UNRESERVED);
         let first = if is_warned { None } else { earlier.insert(&reply.key, second) };

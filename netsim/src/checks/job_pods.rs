@@ -9,7 +9,6 @@ use skein_election::VoterSet;
 use skein_gossip::NodeId;
 use skein_model::objects::JOB_KIND;
 use skein_model::objects::partition::PARTITION_ANNOTATION;
-use skein_model::release::Feature;
 use skein_model::runtime::ContainerInfo;
 use skein_model::slot::past::Past;
 use skein_model::slot::{self, PLACEMENT_LEAF, Value, pod_uid};
@@ -106,11 +105,8 @@ impl JobPods {
         };
         let excuse = if is_out(home) || is_out(author) {
             Some(Excuse::NodeOut)
-        } else if is_forgotten {
-            Some(Excuse::CopiesLost)
         } else {
-            let writer = world.hosts[author].node.as_ref().unwrap_or(node);
-            (!writer.features().has(Feature::JobAttempts)).then_some(Excuse::EarlierRelease)
+            is_forgotten.then_some(Excuse::CopiesLost)
         };
         if !world.counter.judges("job_pods", excuse) {
             return None;

@@ -94,7 +94,6 @@ mod tests {
             held_by: Vec::new(),
             stamp,
             author: 0,
-            reserves_names: true,
             is_strict: false,
         }
     }

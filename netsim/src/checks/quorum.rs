@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use skein_control::controllers::WorkloadKind;
 use skein_core::node::{Node, read_vote};
 use skein_crdt_state::{ObjectKey, Scalar};
 use skein_gossip::NodeId;
@@ -53,15 +52,12 @@ fn is_always_quorum(slot: &str) -> bool {
     slot.contains(STATEFUL_SET_KIND) && !slot.contains(HELD) || slot.contains(SINGLETON)
 }
 
-/// The excuse of a workload, or a part of one, that waits for a majority that cannot come: for a lease, for the agreement on a release,
-/// or as a Job does.
+/// The excuse of a workload, or a part of one, that waits for a majority that cannot come: for a lease, or as a Job does.
 pub(super) fn stranded(world: &World, key: &ObjectKey) -> Option<Excuse> {
     let node = world.hosts[*world.up().first()?].node.as_ref()?;
-    let waits =
-        needs_lease(node, key) || WorkloadKind::owning(key).is_some_and(|kind| !node.features().has(kind.feature));
     let job = node.store().object(key).filter(|_| key.kind().as_str() == JOB_KIND);
     let has_one_side = job.is_some_and(|job| !JobSpec::of(job).origin.runs_on_every_side);
-    ((waits || has_one_side) && lacks_majority(world)).then_some(Excuse::NoMajority)
+    ((needs_lease(node, key) || has_one_side) && lacks_majority(world)).then_some(Excuse::NoMajority)
 }
 
 /// Whether the latest voter set on any member's disk has no quorum, by the simulator's records of who has left, was removed or has lost

@@ -68,10 +68,6 @@ pub(super) fn skip_days(world: &mut World, host: usize) {
 pub(super) fn end(world: &mut World, host: usize) {
     world.trace.line(world.now_us, format_args!("h{host} returns from its long absence"));
     world.absent = None;
-    // The others may have agreed on a newer release without it, so its operator has to upgrade it.
-    if world.is_outdated(host) {
-        world.kill(host);
-    }
     for other in 0..world.hosts.len() {
         world.mend(host, other);
         world.mend(other, host);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_control::controllers::{ControllerState, Plan, Step, reconcile};
-use skein_control::view::{Component, LOST_AFTER, Release, View, ViewCache};
+use skein_control::view::{Component, LOST_AFTER, View, ViewCache};
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
 use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{
@@ -16,7 +16,7 @@ use skein_crdt_state::{
 use skein_gossip::{Instant, Keypair, NodeId, Now};
 use skein_model::objects::{CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, NAMESPACE_KIND, NODE_KIND};
 use skein_model::reachability::Reachability;
-use skein_model::release::SUPPORTED_RELEASE;
+use skein_model::release::Cutovers;
 use skein_model::slot::{self, PLACEMENT_LEAF, Placement, SLOT_KIND, place};
 use skein_model::status::{Phase, PodStatus};
 
@@ -197,7 +197,7 @@ impl Cluster {
             last_contact: self.last_contact.clone(),
             seen_24h: self.store.members().active().clone(),
             quorate: true,
-            release: Release::new(SUPPORTED_RELEASE, |_| 0),
+            cutovers: Cutovers::default(),
         }
     }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use rand::RngExt;
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar, Store};
-use skein_model::release::Feature;
 use skein_model::request::{Durability, RequestId, WriteOp};
 
 use super::{any_peer, current, write, write_as};
@@ -45,7 +44,7 @@ impl Effects {
 pub(super) fn act(world: &mut World) {
     let Some(peer) = any_peer(world) else { return };
     let drawn = world.chance.candidates.random_range(0..100);
-    let Some(node) = world.hosts[peer].node.as_ref().filter(|node| node.features().has(Feature::StrictAccounts)) else {
+    let Some(node) = world.hosts[peer].node.as_ref() else {
         return;
     };
     match current(world, peer, &name()) {

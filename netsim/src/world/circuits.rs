@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use skein_core::node::Input;
 use skein_model::paths::{Link, Route};
-use skein_model::release::Feature;
 
 use super::{Event, World};
 use crate::link::RESEND_US;
@@ -57,10 +56,7 @@ impl World {
 
     /// Tells both ends what they measure of a new connection.
     pub(super) fn measure(&mut self, from: usize, to: usize) {
-        if self.links.connection(from, to).is_none()
-            || self.lacks(from, Feature::SitePaths)
-            || self.lacks(to, Feature::SitePaths)
-        {
+        if self.links.connection(from, to).is_none() {
             return;
         }
         let relay = self.links.relay(from, to);

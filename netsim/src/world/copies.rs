@@ -8,7 +8,6 @@ use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
 use skein_model::fitness::{Failure, Part};
 use skein_model::lease::restart::EXTENSION;
-use skein_model::release::Feature;
 use skein_model::volume_replicas::{CopyState, Link, Order, PROMISE_DURATION, Salvage};
 
 use super::{Event, World};
@@ -67,11 +66,12 @@ impl World {
     }
 
     fn tell_copies(&mut self, number: usize) {
-        if !self.knobs.volumes || self.lacks(number, Feature::ReplicatedVolumes) && self.busy {
+        if !self.knobs.volumes {
             return;
         }
         let Host { copies, clock, .. } = &mut self.hosts[number];
-        let inventory = copies.inventory(clock, self.now_us);
+        let mut inventory = copies.inventory(clock, self.now_us);
+        inventory.can_freeze = Some(self.knobs.freezers);
         if copies.told.as_ref() != Some(&inventory) {
             copies.told = Some(inventory.clone());
             self.input(number, Input::Copies(Box::new(inventory)));

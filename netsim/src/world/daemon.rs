@@ -7,7 +7,7 @@ use skein_core::node::{Effect, Input, Node, NodeConfig};
 use skein_crdt_state::store::tables;
 use skein_crdt_state::{Hlc, Kind};
 use skein_model::objects::JOB_KIND;
-use skein_model::release::{Feature, Features, SUPPORTED_RELEASE};
+use skein_model::release::{PREVIOUS_RELEASE, SUPPORTED_RELEASE};
 use skein_model::request::{RequestId, WriteError, WriteReply};
 use skein_model::runtime::{ContainerInfo, ContainerRef, RuntimeAction, RuntimeEvent};
 use skein_model::sites::ROAMS_LABEL;
@@ -20,7 +20,6 @@ use crate::engine::Engine;
 use crate::host::{HeldFrame, Host, Standing};
 use crate::sites::LAPTOP;
 use crate::workload::LOCK_KIND;
-use crate::workload::kinds::Kinds;
 
 /// The delay from a daemon's start to its engine's capacity report, in microseconds.
 pub(super) const ENGINE_AFTER_US: u64 = 1_000;
@@ -113,11 +112,7 @@ impl World {
             peer_addresses: vec![format!("10.0.0.{number}:7311")],
             api_address: format!("10.0.0.{number}:7443"),
             version: "netsim".into(),
-            speaks: if self.is_outdated(number) && (self.busy || self.knobs.kinds == Kinds::Nothing) {
-                self.knobs.upgrades_from
-            } else {
-                SUPPORTED_RELEASE
-            },
+            speaks: if self.is_outdated(number) { PREVIOUS_RELEASE } else { SUPPORTED_RELEASE },
             labels: roams.into_iter().collect(),
             seed,
             layout: layout(),
@@ -134,16 +129,10 @@ impl World {
         }
     }
 
-    /// Whether a daemon is in its first start in a run with upgrades, and so of an earlier release.
+    /// Whether a daemon is in its first start in a run with upgrades, and so of the previous release.
     #[must_use]
     pub fn is_outdated(&self, number: usize) -> bool {
         self.knobs.upgrades && !self.knobs.sites && self.hosts[number].start <= 1
-    }
-
-    /// Whether a daemon is of an earlier release that lacks a feature.
-    #[must_use]
-    pub fn lacks(&self, number: usize, feature: Feature) -> bool {
-        self.is_outdated(number) && !Features::of(self.knobs.upgrades_from).has(feature)
     }
 
     /// The engine of a host answers from now on, or does not; its daemon notices.

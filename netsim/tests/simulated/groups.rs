@@ -3,7 +3,6 @@
 
 use skein_core::node::Input;
 use skein_crdt_state::{Edit, Scalar};
-use skein_model::release::Feature;
 use skein_model::request::{WriteError, WriteOp};
 use skein_netsim::Script;
 use skein_netsim::oracle::Answer;
@@ -157,29 +156,4 @@ fn ties_between_creates_end_soon_also_without_one_coordinator() {
         script.cut(&[0], &hosts[1..]);
         race(&mut script, &hosts[1..], 500);
     }
-}
-
-#[test]
-fn one_create_succeeds_at_each_stage_of_an_upgrade() {
-    let mut script = Script::with(3, |knobs| {
-        knobs.upgrades = true;
-        knobs.upgrades_from = Feature::PairedReservations.since() - 1;
-    });
-    let restart = |script: &mut Script, host: usize| {
-        script.world.kill(host);
-        script.world.boot(host);
-        script.pass(10_000);
-    };
-    for host in 0..3 {
-        assert!(!script.node(0).features().has(Feature::PairedReservations));
-        race(&mut script, &[0, 1, 2], 300);
-        restart(&mut script, host);
-    }
-    assert!(script.node(0).features().has(Feature::PairedReservations));
-    race(&mut script, &[0, 1, 2], 300);
-    // Its next start counts as its first, which is of the earlier release.
-    script.world.hosts[2].start = 0;
-    restart(&mut script, 2);
-    assert!(script.world.lacks(2, Feature::PairedReservations));
-    race(&mut script, &[0, 1, 2], 300);
 }

@@ -375,14 +375,13 @@ const PAIR: [&str; 12] = [
 /// A part that fails only once the cluster has settled.
 const UNFIT: [&str; 4] = ["volumes=true", "user_every_ms=0", "unfit_every_ms=600000", "settle_ms=90000"];
 
-const UNFIT_WITH_LEASES: [&str; 6] = with_leases(&UNFIT);
-const PAIR_WITH_LEASES: [&str; 14] = with_leases(&PAIR);
+const UNFIT_WITH_LEASES: [&str; 5] = with_leases(&UNFIT);
+const PAIR_WITH_LEASES: [&str; 13] = with_leases(&PAIR);
 
-/// Adds the knobs for the last release in which a pod on a replicated volume has a lease.
+/// Adds the knob by which a pod on a replicated volume has a lease.
 const fn with_leases<const N: usize>(knobs: &[&'static str]) -> [&'static str; N] {
-    let mut all = ["upgrades=true"; N];
-    all.split_at_mut(N - 2).0.copy_from_slice(knobs);
-    all[N - 1] = "upgrades_from=5";
+    let mut all = ["freezers=false"; N];
+    all.split_at_mut(N - 1).0.copy_from_slice(knobs);
     all
 }
 

@@ -25,7 +25,7 @@ use skein_handle::network::DesiredNetwork;
 use skein_inspect::Inspector;
 use skein_members::keys::{Access, KeyManager};
 use skein_members::{Members, Rotations};
-use skein_model::release::{Feature, Features, SUPPORTED_RELEASE};
+use skein_model::release::SUPPORTED_RELEASE;
 use skein_model::sites::{ROAMS_LABEL, SITE_LABEL};
 use skein_net::{NetEvent, NetHandle};
 use skein_pki::ServerIdentity;
@@ -51,7 +51,9 @@ use super::identity::{self, ClusterFile, IdentityError};
 use super::network::{self, Network};
 use super::outbound::Outbound;
 use super::stopping::{self, Signals, Stop};
-use super::{DaemonConfig, DaemonError, autoscaling, devices, ingress, lan_names, machine, public, volume_replicas};
+use super::{
+    DaemonConfig, DaemonError, autoscaling, devices, ingress, lan_names, machine, public, upgrade, volume_replicas,
+};
 use crate::disk::{Disk, Rows, SpillFile, Written};
 
 /// How long a leader serves before leadership rotates.
@@ -145,6 +147,8 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let node_config = node_config(config, &keys, &entry, &addresses, spill.clone())?;
     let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
     let (mut node, metrics) = load_node(node_config, &entry.file, clock, &database, rows)?;
+    let members = upgrade::members_to_check(&node, me, &book.lock());
+    upgrade::check_members(&net, members).await?;
     let (handle, receiver) = CoreHandle::new();
     let (disk, written) = start_disk(&config.data_dir, database)?;
     spill.fall_back_on(disk.finder());
@@ -225,7 +229,7 @@ fn load_node(
 ) -> Result<(Node, Arc<Metrics>), DaemonError> {
     let (mut node, damaged) =
         database.with_large_values(|values| Node::start_with(config, clock.now(), rows, values))??;
-    if !Features::of(file.joined_with).has(Feature::PublicGuard) {
+    if upgrade::predates_public_guard(file) {
         node.set_joined_earlier();
     }
     let metrics = Arc::new(Metrics::default());
@@ -314,7 +318,7 @@ fn start_services(
     let admission = states.members.admission(running.book.clone(), running.clock);
     let (table, streams) = features::all().start(Arc::new(states), &mut tasks);
     let workers = tokio::runtime::Handle::current();
-    let forward = forward(events, node.core.clone(), workers, admission, streams, running.book.clone(), tripwire);
+    let forward = forward(events, node.clone(), workers, admission, streams, running.book.clone(), tripwire);
     tasks.spawn_on(forward, &running.core_thread);
     start_followers(&mut tasks, config, running, &node);
     (node, table, tasks)

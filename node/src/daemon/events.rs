@@ -9,7 +9,7 @@ use skein_core::node::Input;
 use skein_gossip::{NodeId, Offence};
 use skein_handle::addresses::{AddressBook, MAX_ADDRESSES};
 use skein_handle::core_handle::CoreHandle;
-use skein_handle::{Incoming, Streams};
+use skein_handle::{Handle, Incoming, Streams};
 use skein_members::admission::AdmissionService;
 use skein_model::paths::{Link, Route};
 use skein_net::NetEvent;
@@ -23,13 +23,14 @@ use super::features::States;
 /// Dispatches network events. Streams and admissions are served by `workers`.
 pub(super) async fn forward(
     mut events: mpsc::Receiver<NetEvent>,
-    core: CoreHandle,
+    node: Arc<Handle>,
     workers: tokio::runtime::Handle,
     admission_service: AdmissionService,
     streams: Streams<States>,
     book: Arc<Mutex<AddressBook>>,
     tripwire: Tripwire,
 ) {
+    let core = &node.core;
     while let Some(event) = events.recv().await {
         let input = match event {
             NetEvent::LinkUp { peer, addr, route } => {
@@ -40,7 +41,7 @@ pub(super) async fn forward(
                 }
                 Input::LinkUp(peer)
             }
-            NetEvent::Measured { peer, path } => measured(&core, peer, path).await,
+            NetEvent::Measured { peer, path } => measured(core, peer, path).await,
             NetEvent::Suspect { peer } => Input::LinkSuspect(peer),
             NetEvent::LinkDown { peer } => {
                 debug!(%peer, "link down");
@@ -48,6 +49,7 @@ pub(super) async fn forward(
             }
             NetEvent::Unwelcome { peer } => Input::Unwelcome(peer),
             NetEvent::CloneRefused { peer, clone } => Input::CloneRefused(peer, clone),
+            NetEvent::Outdated { peer, version } => Input::PeerOutdated(peer, version),
             NetEvent::RefusedAsClone { refusal, .. } => {
                 tripwire.refused(&refusal);
                 continue;
@@ -59,10 +61,14 @@ pub(super) async fn forward(
                 continue;
             }
             NetEvent::Admission { peer, addr, request, reply } => {
-                let admission_service = admission_service.clone();
+                let (admission_service, net) = (admission_service.clone(), node.net.clone());
                 workers.spawn(async move {
+                    let response = match super::upgrade::reject_outdated(&net, peer).await {
+                        Some(rejection) => rejection.into(),
+                        None => admission_service.answer(peer, addr, &request).await,
+                    };
                     // The caller may have disconnected.
-                    let _ = reply.send(admission_service.answer(peer, addr, &request).await);
+                    let _ = reply.send(response);
                 });
                 continue;
             }

@@ -1,7 +1,7 @@
 //! The settings that only a node's first start can follow: its name, and its cluster's range for pods.
 //!
-//! A later start refuses another value. Releases up to the fourth ignored it, and a service has nobody to read its refusal. Those start
-//! all the same, with a warning.
+//! A later start refuses another value. A service has nobody to read the refusal, and an old node may always have had such a
+//! setting. Those start all the same, with a warning.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,8 +14,6 @@ use tracing::warn;
 use super::identity::{ClusterFile, IdentityError};
 use super::{DaemonConfig, PodRange};
 
-/// The first release that refuses them.
-const REFUSING_RELEASE: u32 = 5;
 /// How often a cluster without a range is looked at.
 const RANGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The same just after the start. A node that has joined gets the range with its first sync, and the next command may already need it.
@@ -65,7 +63,7 @@ fn other_range(wanted: Option<PodRange>, range: &str) -> Option<FixedSetting> {
 /// Refuses such a setting, or warns of it.
 pub(super) fn check(config: &DaemonConfig, file: &ClusterFile) -> Result<(), FixedSetting> {
     for setting in fixed_settings(config, file) {
-        if !config.is_service && file.joined_with >= REFUSING_RELEASE {
+        if !config.is_service && !super::upgrade::predates_fixed_settings(file) {
             return Err(setting);
         }
         warn!("a setting is ignored: {setting}");

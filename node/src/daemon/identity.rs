@@ -152,7 +152,7 @@ impl ClusterFile {
     }
 }
 
-/// The node's sealed key, generated on first start. A plaintext key from an earlier version gets sealed.
+/// The node's sealed key, generated on first start.
 ///
 /// # Errors
 /// When the file cannot be read or written, or holds no key of this directory's.
@@ -163,26 +163,14 @@ pub fn keypair(dir: &Path, seal: &Seal) -> Result<Keypair, IdentityError> {
 /// Any such file is sealed as [`KEY_FILE`], so that it can be renamed to that.
 fn keypair_at(path: &Path, seal: &Seal) -> Result<Keypair, IdentityError> {
     let damaged = |reason: String| IdentityError::Damaged { path: path.to_owned(), reason };
-    let found = read(path)?;
-    let sealed = found.as_deref().is_some_and(seal::is_sealed);
-    let secret: [u8; 32] = match &found {
-        Some(bytes) => {
-            let opened = if sealed { seal.unseal(KEY_FILE, bytes) } else { None };
-            let bytes = if sealed {
-                opened
-                    .as_ref()
-                    .map(|opened| opened.as_slice())
-                    .ok_or_else(|| damaged("it is not as it was sealed".into()))?
-            } else {
-                bytes
-            };
-            bytes.try_into().map_err(|_| damaged(format!("a key has 32 bytes, it has {}", bytes.len())))?
-        }
-        None => random_bytes(path)?,
-    };
-    if !sealed {
+    let Some(sealed) = read(path)? else {
+        let secret = random_bytes(path)?;
         write(path, &seal.seal(KEY_FILE, &secret)?, 0o600)?;
-    }
+        return Ok(Keypair::from_secret(secret));
+    };
+    let bytes = seal.unseal(KEY_FILE, &sealed).ok_or_else(|| damaged("it is not as it was sealed".into()))?;
+    let secret =
+        bytes.as_slice().try_into().map_err(|_| damaged(format!("a key has 32 bytes, it has {}", bytes.len())))?;
     Ok(Keypair::from_secret(secret))
 }
 
@@ -394,16 +382,6 @@ mod tests {
         assert!(matches!(keypair(&dir, &seal), Err(IdentityError::Damaged { .. })));
         fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
         assert!(matches!(keypair(&dir, &seal), Err(IdentityError::Damaged { .. })));
-    }
-
-    #[test]
-    fn a_key_that_an_earlier_version_kept_in_clear_is_sealed_at_the_first_start() {
-        let (_place, dir, seal) = opened();
-        fs::write(dir.join(KEY_FILE), [5; 32]).unwrap();
-        for _ in 0..2 {
-            assert_eq!(keypair(&dir, &seal).unwrap().node_id(), Keypair::from_secret([5; 32]).node_id());
-            assert!(seal::is_sealed(&fs::read(dir.join(KEY_FILE)).unwrap()));
-        }
     }
 
     #[test]

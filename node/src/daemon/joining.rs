@@ -75,6 +75,7 @@ impl Join<'_> {
                 own.clone()
             };
             let transport = start_net(self.config, keys, self.access, self.thread).await?;
+            super::upgrade::check_token(&transport.net, self.token).await?;
             match admission::join(&transport.net, self.token, self.name).await {
                 Err(JoinError::Refused(AdmissionError::Removed)) => transport.net.shutdown().await,
                 answer => return Ok((transport, answer?)),

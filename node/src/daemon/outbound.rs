@@ -2,8 +2,9 @@
 //! room for commands, and both for key requests.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skein_api::stream_kind::StreamKind;
 use skein_gossip::NodeId;
 use skein_net::STREAMS_PER_PEER;
@@ -44,7 +45,7 @@ impl Outbound {
     /// # Errors
     /// When the limit is reached.
     pub(crate) fn room(&self, peer: NodeId, kind: StreamKind) -> Result<StreamPermit, StreamLimitReached> {
-        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.0.lock();
         if peers.len() > MAX_IDLE {
             peers.retain(|_, to| to.all.available_permits() < STREAMS_TO_PEER);
         }
@@ -92,12 +93,12 @@ mod tests {
         let outbound = Outbound::default();
         let (stream, _theirs) = tokio::io::duplex(1);
         let held = Requested::new(Box::pin(stream), SESSION, outbound.room(peer(1), SESSION).unwrap());
-        let open = || outbound.0.lock().unwrap()[&peer(1)].all.available_permits();
+        let open = || outbound.0.lock()[&peer(1)].all.available_permits();
         assert_eq!(open(), STREAMS_TO_PEER - 1);
         for n in 2..=200 {
             outbound.room(peer(n), SESSION).unwrap();
         }
-        assert!(outbound.0.lock().unwrap().len() <= MAX_IDLE + 1);
+        assert!(outbound.0.lock().len() <= MAX_IDLE + 1);
         assert_eq!(open(), STREAMS_TO_PEER - 1);
         drop(held);
         assert_eq!(open(), STREAMS_TO_PEER);

@@ -10,9 +10,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use nix::fcntl::{FallocateFlags, fallocate};
+use parking_lot::{Mutex, MutexGuard};
 use skein_crdt_state::spill::{Spill, Spilled};
 use tracing::{debug, error, warn};
 
@@ -114,7 +115,7 @@ impl Spill for SpillFile {
 
 impl Shared {
     fn space(&self) -> MutexGuard<'_, Space> {
-        self.space.lock().unwrap_or_else(PoisonError::into_inner)
+        self.space.lock()
     }
 }
 

@@ -63,7 +63,7 @@ fn past_children_take_constant_room_even_while_the_oldest_lives() {
         assert!(a.incarnations.len() <= 2 * FOLD_AFTER + 2);
         let (a, rows) = restarted(&mut a, 1);
         assert!(rows <= 2 * FOLD_AFTER + 8, "{rows} rows");
-        assert!(past.iter().all(|key| a.is_over(key)) && a.has_format_2());
+        assert!(past.iter().all(|key| a.is_over(key)));
         assert_eq!(a.current_incarnation(&name(1)), Some(oldest));
     }
 }

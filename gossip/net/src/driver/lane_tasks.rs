@@ -18,8 +18,12 @@ impl Driver {
         lane: Lane,
         stream: libp2p::Stream,
     ) {
-        let connection = self.peers.get_mut(&peer).and_then(|entry| entry.connection(id));
-        if !connection.is_some_and(|connection| connection.vetting.accept_lane()) {
+        let Some(vetting) = self.vetting(peer, id) else { return };
+        if vetting.is_undecided() {
+            vetting.held_lanes.get_mut().insert(lane, stream);
+            return;
+        }
+        if !vetting.accept_lane() {
             return;
         }
         self.open_lanes(peer);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use libp2p::swarm::ConnectionId;
 use skein_gossip::Instant;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::dialling::Dials;
@@ -41,6 +41,8 @@ pub(super) struct Peer {
     pub dials: Dials,
     /// What to do when it is reached.
     pub waiting: Vec<Purpose>,
+    /// Who waits to learn whether its version is outdated.
+    pub version_requests: Vec<oneshot::Sender<Option<String>>>,
     pub streams: Arc<Semaphore>,
     /// Permits for halves of circuits, whichever side opened them.
     pub circuits: Arc<Semaphore>,
@@ -59,6 +61,7 @@ impl Peer {
             addrs: VecDeque::new(),
             dials: Dials::default(),
             waiting: Vec::new(),
+            version_requests: Vec::new(),
             streams: Arc::new(Semaphore::new(STREAMS_PER_PEER)),
             circuits: Arc::new(Semaphore::new(CIRCUITS_PER_PEER)),
             flows: Arc::new(Flows::new(now)),

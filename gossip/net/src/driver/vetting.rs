@@ -1,5 +1,6 @@
 //! Holds a new connection back until both ends have accepted each other. The rules are in [`skein_gossip::identity`].
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use libp2p::swarm::ConnectionId;
@@ -9,10 +10,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Driver;
 use super::peers::{Connection, Peer};
+use super::versions::PeerVersion;
 use crate::behaviour::Purpose;
 use crate::identity::{Call, Responder, Step, random};
 use crate::lanes::Report;
-use crate::{NetEvent, OPEN_LIMIT, Route};
+use crate::{Lane, NetEvent, OPEN_LIMIT, Route};
 
 /// How many tokens that were sent to one peer are remembered. A check arrives within seconds, possibly after its connection has closed.
 const MAX_TOKENS: usize = 64;
@@ -24,6 +26,9 @@ pub(super) struct Vetting {
     theirs: TheirHello,
     /// The peer's run, if it has named one.
     run: Option<u64>,
+    pub(super) version: PeerVersion,
+    /// The lanes that the peer has opened while its version was unknown. The mutex only makes them `Sync`.
+    pub(super) held_lanes: parking_lot::Mutex<BTreeMap<Lane, libp2p::Stream>>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,13 +55,22 @@ impl Vetting {
     pub(super) fn allows_lanes(&self, has_link: bool) -> bool {
         match (self.own, self.theirs) {
             (OwnHello::Accepted | OwnHello::Unanswered, TheirHello::Accepted) => true,
-            (OwnHello::Unanswered, TheirHello::Awaited) => !has_link,
+            (OwnHello::Unanswered, TheirHello::Awaited) => !has_link && self.version == PeerVersion::Supported,
             _ => false,
         }
     }
 
-    /// Notes that the peer has opened a lane, as earlier releases do without a hello. Returns whether it may.
+    /// Whether it is too early to tell if the peer may open a lane.
+    pub(super) fn is_undecided(&self) -> bool {
+        self.theirs == TheirHello::Awaited && self.version == PeerVersion::Unknown
+    }
+
+    /// Notes that the peer has sent a hello or opened a lane. A peer whose hello was refused opens its lanes without another one. Returns
+    /// whether the peer may have lanes.
     pub(super) fn accept_lane(&mut self) -> bool {
+        if matches!(self.version, PeerVersion::Outdated(_)) {
+            return false;
+        }
         if self.theirs == TheirHello::Awaited {
             self.theirs = TheirHello::Accepted;
         }
@@ -102,7 +116,7 @@ impl Driver {
         Reporter { peer, connection, reports: self.report.clone() }
     }
 
-    fn vetting(&mut self, peer: NodeId, id: ConnectionId) -> Option<&mut Vetting> {
+    pub(super) fn vetting(&mut self, peer: NodeId, id: ConnectionId) -> Option<&mut Vetting> {
         Some(&mut self.peers.get_mut(&peer)?.connection(id)?.vetting)
     }
 

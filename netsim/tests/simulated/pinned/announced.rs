@@ -2,7 +2,6 @@
 
 use skein_core::node::{Input, RestartStatus};
 use skein_model::lease::restart::AnnounceError;
-use skein_model::release::Feature;
 use skein_netsim::Script;
 use skein_netsim::aftermath::Database;
 use skein_netsim::two_machines;
@@ -222,16 +221,4 @@ fn a_new_leader_learns_of_it_from_a_majority() {
         assert_eq!(script.places(&key), [host]);
     }
     script.until("it runs elsewhere", 150_000, |world| starts(world) == 2);
-}
-
-#[test]
-fn nothing_is_announced_beside_a_release_without_announcements() {
-    let mut script =
-        Script::with(3, |knobs| (knobs.upgrades, knobs.upgrades_from) = (true, Feature::AnnouncedRestarts.since() - 1));
-    let key = script.deploy(0, SINGLETON, 1, 0, "quorum");
-    let host = script.runs(&key, 1)[0];
-    script.world.kill(host);
-    script.world.boot(host);
-    script.pass(5_000);
-    assert_eq!(announce(&mut script, host), RestartStatus::Failed(AnnounceError::NotUpgraded));
 }

@@ -64,8 +64,7 @@ fn a_write_at_a_peer_with_a_failed_disk_is_lost_if_all_nodes_that_stored_it_are_
 /// All deletions of one name share a row, so the earlier deletion's row on the other nodes is no copy of the later deletion.
 #[test]
 fn a_second_deletion_of_a_name_is_lost_with_one_disk_and_one_removed_node() {
-    // The first release has no trash, so a deletion erases the object's own rows.
-    let mut script = Script::with(5, |knobs| (knobs.upgrades, knobs.upgrades_from) = (true, 1));
+    let mut script = Script::new(5);
     create_and_delete(&mut script, 0);
     script.cut(&[3, 4], &[0, 1, 2]);
     script.pass(10_000);

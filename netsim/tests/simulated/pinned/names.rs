@@ -3,9 +3,7 @@
 use serde_json::json;
 use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar};
 use skein_model::objects::STATEFUL_SET_KIND;
-use skein_model::release::Feature;
 use skein_model::request::WriteOp;
-use skein_netsim::host::Standing;
 use skein_netsim::oracle::Answer;
 use skein_netsim::workload::{current, deployment, manifest, write, write_together};
 use skein_netsim::{Script, checks};
@@ -37,39 +35,6 @@ fn a_stateful_set_waits_for_its_deleted_namesake_on_another_node() {
     assert!(script.places(&old).is_empty());
 }
 
-/// The check took a machine's word for the agreed release as a sign that it has that release's code.
-#[test]
-fn a_machine_that_joins_with_the_first_release_reserves_no_names() {
-    let mut script = Script::with(3, |knobs| {
-        knobs.upgrades = true;
-        knobs.upgrades_from = 1;
-    });
-    for host in 0..3 {
-        script.world.kill(host);
-        script.world.boot(host);
-    }
-    script.until("the cluster reserves names", 30_000, |world| {
-        world.hosts.iter().flat_map(|host| &host.node).all(|node| node.features().has(Feature::ReservedNames))
-    });
-    script.world.kill(2);
-    // Its next start counts as its first, which is of the earlier release.
-    script.world.hosts[2].start = 0;
-    script.world.boot(2);
-    script.pass(10_000);
-    assert!(script.standing(2) == Standing::Member && script.world.lacks(2, Feature::ReservedNames));
-    assert!(script.node(2).features().has(Feature::ReservedNames));
-    for number in 0..8 {
-        let name = namespace().name_of_child(&Kind::new("ConfigMap"), &format!("once-{number}"));
-        for peer in [0, 2] {
-            let edits = vec![Edit::set("data.by", Scalar::Int(peer as i64))];
-            write(&mut script.world, peer, WriteOp::Create { name: name.clone(), edits });
-        }
-    }
-    script.pass(2_000);
-    assert!(script.world.oracle.acknowledged().count() > 8, "no name was created twice");
-    assert_eq!(checks::broken(&script.world), None);
-}
-
 /// The others still pass h1 over for its disk, while it coordinates its names again.
 fn recover_unheard(script: &mut Script) {
     script.world.hosts[1].disk.fail(Some("no space left on device"));
@@ -82,11 +47,8 @@ fn recover_unheard(script: &mut Script) {
 }
 
 /// How many creates succeed if two hosts each create twelve names.
-fn creates_while_a_disk_recovers_unheard(has_pairs: bool) -> usize {
-    let mut script = Script::with(3, |knobs| {
-        knobs.upgrades = !has_pairs;
-        knobs.upgrades_from = Feature::PairedReservations.since() - 1;
-    });
+fn creates_while_a_disk_recovers_unheard(nodes: usize) -> usize {
+    let mut script = Script::new(nodes);
     recover_unheard(&mut script);
     for peer in [0, 1] {
         let create = |number| WriteOp::Create {
@@ -105,8 +67,8 @@ fn creates_while_a_disk_recovers_unheard(has_pairs: bool) -> usize {
 /// A single coordinator is passed over, with a Warning. Of three, none needs to be.
 #[test]
 fn a_coordinator_whose_disk_recovers_unheard() {
-    assert!(creates_while_a_disk_recovers_unheard(false) > 12, "no name was created twice");
-    assert_eq!(creates_while_a_disk_recovers_unheard(true), 12);
+    assert!(creates_while_a_disk_recovers_unheard(2) > 12, "no name was created twice");
+    assert_eq!(creates_while_a_disk_recovers_unheard(3), 12);
 }
 
 /// Its acceptor is the node that decides in its place.

@@ -85,6 +85,8 @@ pub struct Checkup {
     pub dead_servers: Vec<DeadServer>,
     /// The clones of members that it has refused lately.
     pub clones: Vec<super::RefusedClone>,
+    /// The versions of the members that it has refused as too old, by name.
+    pub outdated: BTreeMap<String, String>,
     /// The clients that wait for a response, if it holds the API's virtual IP.
     pub api_clients: Vec<std::net::SocketAddrV4>,
 }

@@ -25,6 +25,7 @@ mod notifications;
 pub mod notify;
 pub mod operations;
 mod originals;
+mod outdated;
 mod pod;
 mod remedy;
 mod restarts;
@@ -338,6 +339,7 @@ impl Status {
         let (mut troubles, mut others) = (machines::troubles(&inputs, &machines), Vec::new());
         troubles.extend(inputs.votes.trouble());
         troubles.extend(clones::troubles(&inputs, &machines));
+        troubles.extend(outdated::trouble(&inputs));
         troubles.extend(links::troubles(&inputs));
         troubles.extend(sites::troubles(&inputs));
         troubles.extend(shares::troubles(&inputs));

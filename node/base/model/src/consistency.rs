@@ -6,7 +6,8 @@
 //!    That is recorded, since a pod that merely reads the lock must be refused as well.
 //! 2. Its conditional writes and creates are decided by a majority.
 //! 3. A node without a majority refuses all its requests. A failed read is how these programs learn to step down.
-//! 4. An account from before the fourth release gets rule 3 only by the annotation: an upgrade must not stop what a cut did not stop.
+//! 4. An account from before its [cutover](crate::release::Cutover::StrictAccounts) gets rule 3 only by the annotation: an upgrade
+//!    must not stop what a partition did not stop.
 //! 5. The annotation overrides the record, either way.
 
 use serde_json::Value;

@@ -2,7 +2,7 @@
 //!
 //! 1. A link is *near* if it is direct, crosses no NAT and has a round trip under 5 ms. Every other link is *far*.
 //! 2. A node reports only its far links, so the report stays empty in a cluster of one site. That it reports at all says that it
-//!    takes and relays circuits; earlier releases do neither.
+//!    takes and relays circuits.
 //! 3. A relay needs a direct link to both ends. There are never two relays in a row.
 //! 4. A neighbour relays to its own neighbour only while the cluster hears that one. Otherwise all would keep asking each other for a
 //!    machine that is off.
@@ -46,7 +46,7 @@ pub enum TunnelPath {
     Stream,
 }
 
-/// What the transport has measured of a link. There is none of a link to an earlier release.
+/// What the transport has measured of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     /// What carries it.
@@ -94,7 +94,7 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// A node's report. `None`: it has none yet, or runs an earlier release.
+    /// A node's report. `None`: it has none yet.
     #[must_use]
     pub fn of(store: &Store, node: &NodeId) -> Option<Self> {
         postcard::from_bytes(&store.report(node, PATHS)?.body).ok()

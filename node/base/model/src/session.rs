@@ -20,7 +20,7 @@ const HELM_GAP_MS: u64 = 3_600_000;
 const MAX_CLIENTS: usize = 1024;
 /// The length of an id and of a node's prefix, in hexadecimal digits.
 const DIGITS: usize = 8;
-/// That of a computer's hash. With the `@` before it, it is too short for version 0.3 to take it for an id.
+/// That of a computer's hash.
 const COMPUTER_DIGITS: usize = 6;
 
 /// What a change says about its operation.

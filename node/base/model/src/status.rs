@@ -36,10 +36,10 @@ pub struct NodeStatus {
     pub disk: String,
     /// The bids this node makes, against placements that displaced one of its pods while that was still ready.
     pub bids: BTreeSet<Bid>,
-    /// The protocol release that it supports; 0: the first release, which lacks this field.
+    /// The release that it runs; 0 in a stored report of 0.1.
     #[serde(deserialize_with = "appended")]
     pub speaks: u32,
-    /// Its pod network details for peers. Empty while some members may not support them.
+    /// Its pod network details for peers.
     #[serde(deserialize_with = "appended")]
     pub network: NetworkStatus,
     /// Whether its machine is shutting down, or has.
@@ -50,8 +50,7 @@ pub struct NodeStatus {
 /// The section of a node's reports with its ephemeral storage, in bytes.
 pub const STORAGE: &str = "storage";
 
-/// The section of a node's reports with what it has found out about its disks, ports and pods, as JSON. The core does not read it,
-/// and earlier releases pass it on unread.
+/// The section of a node's reports with what it has found out about its disks, ports and pods, as JSON. The core does not read it.
 pub const CHECKUP: &str = "checkup";
 
 /// The section with a node's images, in the JSON of `skein-images`. The core does not read it.
@@ -83,7 +82,7 @@ pub struct NetworkStatus {
     pub blocked: Vec<String>,
 }
 
-/// Decodes a field appended by a later release. Earlier releases omit it, and ignore trailing fields that they do not know.
+/// Decodes a trailing field, which the stored report of an absent node may lack.
 fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Ok(T::deserialize(from).unwrap_or_default())
 }

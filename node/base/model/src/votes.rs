@@ -58,7 +58,4 @@ pub enum OfflineError {
     /// This node's state is missing, or its disk went back in time or fails.
     #[error("this machine's own state is incomplete, or its disk fails")]
     Unfit,
-    /// The other node may run a release that would not look for its peer when it returns.
-    #[error("that is only possible once all machines are upgraded")]
-    NotUpgraded,
 }

@@ -1,9 +1,9 @@
 //! What `skein trash empty` writes, and which deletions that ends.
 //!
 //! It is one line: a time for people, the same in milliseconds within parentheses, and `seen=` with each author's last [`Position`].
-//! Version 0.3 writes only the times, and reads none of it.
+//! A stored line with only the times is no emptying, since a wrong clock would make it end later deletions.
 //!
-//! From 0.5 on, `earlier=` follows with the authors' other runs that were seen. A lower number alone does not make a run earlier: a machine
+//! `earlier=` follows with the authors' other runs that were seen. A lower number alone does not make a run earlier: a machine
 //! whose disk and clock were put back numbers its next run below those that it has forgotten.
 
 use std::collections::BTreeMap;
@@ -29,8 +29,6 @@ pub struct Tombstone {
     pub author: u64,
     /// Its place in that node's sequence.
     pub position: Position,
-    /// When it was written by that node's clock, in Unix milliseconds.
-    pub stamp_ms: u64,
 }
 
 /// One use of `skein trash empty`.
@@ -38,9 +36,10 @@ pub struct Tombstone {
 pub struct Emptying {
     /// When, by the clock of the node that was asked, in Unix milliseconds.
     pub at_ms: u64,
-    /// How far that node had heard from each author. `None`: it ran version 0.3.
-    seen: Option<BTreeMap<u64, Position>>,
-    /// The last number that it had heard in each of their other runs, by author and run. `None`: every run with a lower number counts.
+    /// How far that node had heard from each author.
+    seen: BTreeMap<u64, Position>,
+    /// The last number that it had heard in each of their other runs, by author and run. `None`: the stored line lacks them, and
+    /// every run with a lower number counts.
     earlier: Option<BTreeMap<(u64, u64), u64>>,
 }
 
@@ -59,13 +58,7 @@ impl Emptying {
                 raise(&mut earlier, (author, position.boot), position.number, MAX_RUNS - seen.len());
             }
         }
-        Emptying { at_ms, seen: Some(seen), earlier: Some(earlier) }
-    }
-
-    /// The same in the form that version 0.4 reads.
-    #[must_use]
-    pub fn without_earlier_runs(self) -> Self {
-        Emptying { earlier: None, ..self }
+        Emptying { at_ms, seen, earlier: Some(earlier) }
     }
 
     /// Reads a line. `None`: skein has not written it.
@@ -74,9 +67,6 @@ impl Emptying {
         let (_, rest) = line.split_once('(')?;
         let (at_ms, rest) = rest.split_once(')')?;
         let at_ms = at_ms.parse().ok()?;
-        if rest.is_empty() {
-            return Some(Emptying { at_ms, seen: None, earlier: None });
-        }
         let lists = rest.strip_prefix(SEEN)?;
         let (seen, earlier) = match lists.split_once(EARLIER) {
             Some((seen, earlier)) => (seen, Some(parse_list(earlier)?)),
@@ -84,17 +74,14 @@ impl Emptying {
         };
         let by_run = |(author, last): (u64, Position)| ((author, last.boot), last.number);
         let earlier = earlier.map(|runs| runs.into_iter().map(by_run).collect());
-        Some(Emptying { at_ms, seen: Some(parse_list(seen)?.into_iter().collect()), earlier })
+        Some(Emptying { at_ms, seen: parse_list(seen)?.into_iter().collect(), earlier })
     }
 
     /// Its line, which begins with `time`.
     #[must_use]
     pub fn line(&self, time: &str) -> String {
-        let mut line = format!("{time} ({})", self.at_ms);
-        if let Some(seen) = &self.seen {
-            line += SEEN;
-            line += &list(seen.iter().map(|(&author, last)| (author, last.boot, last.number)));
-        }
+        let seen = list(self.seen.iter().map(|(&author, last)| (author, last.boot, last.number)));
+        let mut line = format!("{time} ({}){SEEN}{seen}", self.at_ms);
         if let Some(earlier) = &self.earlier {
             line += EARLIER;
             line += &list(earlier.iter().map(|(&(author, boot), &number)| (author, boot, number)));
@@ -102,24 +89,17 @@ impl Emptying {
         line
     }
 
-    /// Whether it has only a time to tell by, so that a wrong clock would make it end later deletions.
-    #[must_use]
-    pub fn needs_clocks(&self) -> bool {
-        self.seen.is_none()
-    }
-
     /// How far its node had heard from an author.
     #[must_use]
     pub fn last_seen(&self, author: u64) -> Option<Position> {
-        self.seen.as_ref()?.get(&author).copied()
+        self.seen.get(&author).copied()
     }
 
     /// Whether a deletion came before it.
     #[must_use]
     pub fn follows(&self, tombstone: &Tombstone) -> bool {
-        let Tombstone { author, position, stamp_ms } = *tombstone;
-        let Some(seen) = &self.seen else { return stamp_ms <= self.at_ms };
-        let Some(last) = seen.get(&author) else { return false };
+        let Tombstone { author, position } = *tombstone;
+        let Some(last) = self.seen.get(&author) else { return false };
         match &self.earlier {
             Some(earlier) if position.boot < last.boot => {
                 earlier.get(&(author, position.boot)).is_some_and(|number| position.number <= *number)
@@ -159,16 +139,16 @@ mod tests {
 
     use super::*;
 
-    fn tombstone(author: u64, boot: u64, number: u64, stamp_ms: u64) -> Tombstone {
-        Tombstone { author, position: Position { boot, number }, stamp_ms }
+    fn tombstone(author: u64, boot: u64, number: u64) -> Tombstone {
+        Tombstone { author, position: Position { boot, number } }
     }
 
     #[test]
     fn it_follows_what_its_node_had_heard_of_whatever_the_clocks_say() {
         let heard = [(5, 9), (5, 2), (4, 70)].map(|(boot, number)| (1, Position { boot, number }));
         let emptying = Emptying::new(1000, heard);
-        assert!(emptying.follows(&tombstone(1, 5, 9, 2000)) && emptying.follows(&tombstone(1, 4, 70, 2000)));
-        for later in [tombstone(1, 5, 10, 0), tombstone(1, 6, 0, 0), tombstone(2, 1, 1, 0)] {
+        assert!(emptying.follows(&tombstone(1, 5, 9)) && emptying.follows(&tombstone(1, 4, 70)));
+        for later in [tombstone(1, 5, 10), tombstone(1, 6, 0), tombstone(2, 1, 1)] {
             assert!(!emptying.follows(&later), "{later:?}");
         }
     }
@@ -176,24 +156,17 @@ mod tests {
     #[test]
     fn a_run_that_was_not_seen_is_not_emptied() {
         let emptying = Emptying::new(0, [(9, 1), (3, 7)].map(|(boot, number)| (1, Position { boot, number })));
-        let follows = |emptying: &Emptying, (boot, number)| emptying.follows(&tombstone(1, boot, number, 0));
+        let follows = |emptying: &Emptying, (boot, number)| emptying.follows(&tombstone(1, boot, number));
         assert_eq!([(3, 7), (3, 8), (5, 1)].map(|position| follows(&emptying, position)), [true, false, false]);
-        let of_last_version = emptying.without_earlier_runs();
-        assert_eq!(of_last_version.line("now"), "now (0) seen=1:9:1");
-        assert_eq!(Emptying::parse("now (0) seen=1:9:1").as_ref(), Some(&of_last_version));
-        assert!(follows(&of_last_version, (5, 1)));
-    }
-
-    #[test]
-    fn the_line_of_the_last_version_counts_from_the_time_in_it() {
-        let emptying = Emptying::parse("1970-01-01T00:00:01Z (1000)");
-        let follows = |stamp_ms| emptying.as_ref().map(|emptying| emptying.follows(&tombstone(1, 1, 1, stamp_ms)));
-        assert_eq!([1000, 1001].map(follows), [Some(true), Some(false)]);
+        let without_runs = Emptying::parse("now (0) seen=1:9:1");
+        assert!(without_runs.is_some_and(|emptying| follows(&emptying, (5, 1))));
     }
 
     #[test]
     fn a_damaged_line_is_no_emptying() {
-        for line in ["", "now", "t (x)", "t (5) seen", "t (5) seen=1:2", "t (5) seen=1:2:3:4", "t (5) seen=1:2:3,,"] {
+        for line in
+            ["", "now", "t (x)", "t (5)", "t (5) seen", "t (5) seen=1:2", "t (5) seen=1:2:3:4", "t (5) seen=1:2:3,,"]
+        {
             assert_eq!(Emptying::parse(line), None, "{line}");
         }
     }

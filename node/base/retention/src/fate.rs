@@ -151,7 +151,7 @@ mod tests {
     const ROOMS: [SpacePressure; 3] = [SpacePressure::Enough, SpacePressure::DiskFull, SpacePressure::TrashFull];
 
     fn item(is_displaced: bool) -> Item {
-        let tombstones = vec![Tombstone { author: 7, position: POSITION, stamp_ms: 0 }];
+        let tombstones = vec![Tombstone { author: 7, position: POSITION }];
         Item { stay: Stay { since_ms: 10, is_displaced }, is_awaited: false, is_held: false, tombstones }
     }
 

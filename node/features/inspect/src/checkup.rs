@@ -149,6 +149,7 @@ async fn watch_ports(
             inspector.machine.proxy.borrow().visited.clone().into_iter().filter(|_| offer == Offer::All && !is_chosen);
         let log_files = inspector.handle.runtime.log_files();
         let clones = inspector.handle.query(|node, now| refused_clones(node, now)).await?;
+        let outdated = inspector.handle.query(|node, _| outdated_peers(node)).await?;
         let checkup = Checkup {
             is_guarded: offer.is_guarded(),
             is_exposed: offer == Offer::AllAsBefore,
@@ -174,6 +175,7 @@ async fn watch_ports(
             second_folders: inspector.storage.second_folders.borrow().clone(),
             stale_uses: inspector.storage.stale_uses.borrow().clone(),
             clones,
+            outdated,
             ..Checkup::clone(&found.borrow())
         };
         match serde_json::to_vec(&checkup) {
@@ -197,6 +199,11 @@ fn refused_clones(node: &Node, now: Now) -> Vec<RefusedClone> {
         address: address.map_or_else(String::new, |address| address.to_string()),
     });
     clones.collect()
+}
+
+fn outdated_peers(node: &Node) -> BTreeMap<String, String> {
+    let peers = node.outdated_peers().take(MAX_FINDINGS);
+    peers.map(|(peer, version)| (node.projection().node_name(&peer).to_string(), version.to_owned())).collect()
 }
 
 fn closed_ports(node: &Node) -> Vec<ClosedPort> {

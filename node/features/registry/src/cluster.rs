@@ -27,7 +27,6 @@ use skein_kube::resource::{CONFIG_MAPS, NAMESPACES};
 use skein_model::cause::PULL_PROGRESS;
 use skein_model::objects::job::JobEnd;
 use skein_model::objects::{DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND};
-use skein_model::release::Feature;
 use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::reference::image_group;
@@ -179,8 +178,7 @@ fn asked_programs(node: &Node, slot: &str) -> Option<Vec<String>> {
 
 /// See [`Cluster::predates_sharing`].
 fn predates_sharing(node: &Node, slot: &str) -> bool {
-    let object = image_group(slot).parse::<ObjectKey>().ok().and_then(|key| node.store().object(&key));
-    object.is_some_and(|object| node.predates(Feature::SharedImages, object.born().millis()))
+    image_group(slot).parse().is_ok_and(|set| node.predates_shared_images(&set))
 }
 
 /// See [`Cluster::replaced_ms`]. Such a slot was filled, emptied and filled again; one that only waited for room has two changes, and

@@ -6,7 +6,6 @@
 use skein_crdt_state::{Edit, NameKey, ObjectKey, Store};
 use skein_gossip::Instant;
 use skein_model::objects::partition::PartitionPolicy;
-use skein_model::release::Feature;
 use skein_model::status::Event;
 
 use crate::view::{LOST_AFTER, View, WorkloadView};
@@ -153,9 +152,7 @@ pub fn roll_back(view: &View, store: &Store, notes: &mut ControllerState, plan: 
 /// running ones.
 fn is_planned(view: &View, workload: &WorkloadView) -> bool {
     let needs_leases = workload.spec.partition() == PartitionPolicy::Quorum && !workload.spec.is_terminating();
-    view.release.has(workload.kind.feature)
-        && !view.on_hold.contains(&workload.key)
-        && (!needs_leases || (view.quorate && view.release.has(Feature::QuorumPolicy)))
+    !view.on_hold.contains(&workload.key) && (!needs_leases || view.quorate)
 }
 
 /// Plans all workloads.

@@ -18,7 +18,7 @@ use skein_model::objects::taint::{Effect, Taint, Toleration};
 use skein_model::objects::terminating::{Deletion, DeletionStep};
 use skein_model::objects::workload::PodSetSpec;
 use skein_model::reachability::Reachability;
-use skein_model::release::{Feature, Features, SUPPORTED_RELEASE};
+use skein_model::release::Cutovers;
 use skein_model::runtime::Capacity;
 use skein_model::slot::attempts::Attempts;
 use skein_model::slot::past::Past;
@@ -77,47 +77,8 @@ pub struct Component {
     pub reachability: Reachability,
     /// Whether a majority of voters supports this leader.
     pub quorate: bool,
-    /// The release that all members support.
-    pub release: Release,
-}
-
-/// The release that all members have agreed on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Release {
-    /// See [`SUPPORTED_RELEASE`].
-    pub number: u32,
-    /// When each release was agreed, by its number.
-    agreed_ms: [u64; SUPPORTED_RELEASE as usize + 1],
-}
-
-impl Release {
-    /// `agreed_ms` says when a release was agreed, in Unix milliseconds.
-    #[must_use]
-    pub fn new(number: u32, agreed_ms: impl Fn(u32) -> u64) -> Self {
-        let mut release = Release { number, agreed_ms: [0; SUPPORTED_RELEASE as usize + 1] };
-        for (ms, earlier) in release.agreed_ms.iter_mut().zip(0..) {
-            *ms = agreed_ms(earlier);
-        }
-        release
-    }
-
-    /// Whether the cluster has a feature.
-    #[must_use]
-    pub fn has(&self, feature: Feature) -> bool {
-        Features::of(self.number).has(feature)
-    }
-
-    /// Since when it has, in Unix milliseconds. It means nothing before that.
-    #[must_use]
-    pub fn since_ms(&self, feature: Feature) -> u64 {
-        self.agreed_ms[feature.since() as usize]
-    }
-
-    /// Whether it already had a feature at a time in Unix milliseconds.
-    #[must_use]
-    pub fn had_at(&self, feature: Feature, ms: u64) -> bool {
-        self.has(feature) && ms >= self.since_ms(feature)
-    }
+    /// Which objects are older than a rule.
+    pub cutovers: Cutovers,
 }
 
 /// A snapshot.
@@ -137,8 +98,8 @@ pub struct View {
     pub reachability: Reachability,
     /// Whether a majority of voters supports this leader.
     pub quorate: bool,
-    /// The release that all members support.
-    pub release: Release,
+    /// Which objects are older than a rule.
+    pub cutovers: Cutovers,
     /// How many of the nodes seen within 24 hours are reachable.
     pub here: usize,
     /// How many nodes were seen within 24 hours and did not leave.
@@ -201,8 +162,6 @@ pub struct NodeView {
     pub unschedulable: bool,
     /// Whether it is an observer, which never runs pods.
     pub observes: bool,
-    /// What its release has. A node that has not reported counts as having all.
-    pub features: Features,
     /// Whether it has said that it has no pod network.
     pub lacks_pod_network: bool,
     /// Whether its machine is shutting down, or has.

@@ -14,7 +14,6 @@ use skein_gossip::delays::Delays;
 use skein_gossip::membership::Membership;
 use skein_gossip::{Instant, NodeId, Now, Rng, Timers, injected, random};
 use skein_model::lease::Grantor;
-use skein_model::release::{Feature, Features};
 use skein_model::slot::Bids;
 use skein_model::status::{Events, NodeStatus};
 
@@ -97,10 +96,8 @@ pub use durability::MAX_PENDING_WRITES;
 pub(crate) use frame::Frame;
 pub use inspect::{Inspected, decision_request_frame, inspect, push_frame};
 pub use interface::{Effect, Input, Lane, MAX_CONTROL_BYTES};
-pub use meta::{founding_record, founding_row, is_format_2_row, is_founding_row, read_vote};
+pub use meta::{founding_record, founding_row, is_founding_row, read_vote};
 pub use pods::OwnFolder;
-pub(crate) use release::agreed_since_ms;
-pub(crate) use release::predates;
 pub use reservation::UNRESERVED;
 pub use restarts::RestartStatus;
 pub use start::StartError;
@@ -122,15 +119,6 @@ pub(crate) struct Peers {
     pub(crate) heard: BTreeMap<NodeId, Instant>,
     /// The longest round trip to another site, which timeouts gain.
     pub(crate) round_trip: std::time::Duration,
-    /// What each member's release has, if its report has arrived.
-    pub(crate) features: BTreeMap<NodeId, Features>,
-}
-
-impl Peers {
-    /// Whether a member reports that it supports a feature.
-    pub(crate) fn supports(&self, node: &NodeId, feature: Feature) -> bool {
-        self.features.get(node).is_some_and(|features| features.has(feature))
-    }
 }
 
 /// The node.
@@ -198,8 +186,7 @@ pub struct Node {
     /// How many anti-entropy exchanges were triggered by new links since the last periodic one.
     link_exchanges: u32,
     introductions: introduction::Introductions,
-    /// The nodes that this leader has reported as needing an upgrade.
-    outdated: BTreeSet<NodeId>,
+    outdated: release::OutdatedPeers,
     /// What has come of a full answer with external values.
     bulk_sync: spread::BulkSync,
     clones: clones::Clones,

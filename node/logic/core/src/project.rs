@@ -16,7 +16,7 @@ use skein_gossip::NodeId;
 use skein_model::custom::is_unsettled;
 use skein_model::lease::restart::Awaited;
 use skein_model::objects::quota::Quota;
-use skein_model::release::Feature;
+use skein_model::release::{Cutover, Cutovers};
 use skein_model::rendered::{self, ApiRef, LazyValue, Managers, ProjectedChange, Rendered};
 use skein_netplan::endpoints::NameIn;
 
@@ -50,8 +50,6 @@ mod workload;
 mod tests;
 
 use indexes::Indexes;
-
-use crate::node::{agreed_since_ms, predates};
 
 pub use held::Hold;
 pub use network::Seen;
@@ -366,11 +364,10 @@ impl Projection {
         self.set_due(&unit, None);
         self.put_beside(unit.clone(), conflict::events(sources, key), vec![name.clone()], before);
         let value = LazyValue::deferred(sources.store, object, stored::plain);
-        // Only the stamps of earlier releases need the value.
-        let stamp = if predates(sources.store, Feature::RisingVersions, newest_ms) {
-            rendered::stamp(newest_ms, &value.load())
-        } else {
+        let stamp = if Cutovers::read(sources.store).applies(Cutover::RisingVersions, newest_ms) {
             rendered::stored_stamp(object)
+        } else {
+            rendered::stamp(newest_ms, &value.load())
         };
         let (key, heads) = (Some(key.clone()), object.heads().to_vec());
         let rendered = Arc::new(Rendered { value, key, heads, stamp, filled: None, managers: Managers::default() });
@@ -401,12 +398,10 @@ impl Projection {
 
     /// Gives the objects that were rendered anew stamps that do not fall: clients such as Patroni drop a version that is not higher.
     fn note_stamps(&mut self, store: &Store, before: &BTreeMap<ApiRef, Option<Arc<Rendered>>>) {
-        // Earlier releases hash the value, and must understand the versions that clients bring from this node.
-        let since_ms = OnceCell::new();
+        // An object from before the cutover keeps the version that clients already hold.
+        let cutovers = OnceCell::new();
         let is_new = |stored: &&Arc<ObjectState>| {
-            since_ms
-                .get_or_init(|| agreed_since_ms(store, Feature::RisingVersions))
-                .is_some_and(|ms| stored.newest().millis() >= ms)
+            cutovers.get_or_init(|| Cutovers::read(store)).applies(Cutover::RisingVersions, stored.newest().millis())
         };
         // A Service's slices come and go as its endpoints do. One that returns must not have the version that it had before.
         let mut of_slices: BTreeMap<&str, u64> = BTreeMap::new();

@@ -64,13 +64,9 @@ pub(crate) struct ReplicaInputs<'a> {
     pub(crate) has_extended_leases: bool,
     /// Whether this node's data directory is known to have gone back in time.
     pub(crate) is_distrusted: bool,
-    /// Whether all nodes understand a record's lineage, use and salvage.
-    pub(crate) has_salvage: bool,
     /// A promotion's epoch must be above this. The other one of two machines may know of promotions that this one does not,
     /// and two copies that have diverged in one epoch could not be told apart.
     pub(crate) least_epoch: u64,
-    /// Whether the cluster has switched to a release with replica fencing.
-    pub(crate) has_replica_fencing: bool,
     /// Whether this node can freeze pods; `None` until its engine has responded.
     pub(crate) can_freeze: Option<bool>,
     pub(crate) majority: Majority,
@@ -79,7 +75,7 @@ pub(crate) struct ReplicaInputs<'a> {
 impl ReplicaInputs<'_> {
     /// Whether a new mount here would be under replica fencing.
     fn fences_new_mounts(&self) -> bool {
-        self.has_replica_fencing && self.can_freeze == Some(true)
+        self.can_freeze == Some(true)
     }
 }
 
@@ -410,11 +406,7 @@ impl Replica {
             self.decided_epoch = None;
         }
         // A snapshot has no pods that a deposed primary could thaw.
-        if knows_epoch || !inputs.has_replica_fencing || inputs.volume.is_snapshot() {
-            Some(0)
-        } else {
-            self.decided_epoch
-        }
+        if knows_epoch || inputs.volume.is_snapshot() { Some(0) } else { self.decided_epoch }
     }
 
     /// Whether this copy has for a while been in an epoch that the record has not reached. The decisions that led there were lost.

@@ -48,7 +48,7 @@ pub struct VoterSet {
     pub at: SetVersion,
     /// The voters with their weight, 1 or 2.
     pub weights: BTreeMap<NodeId, u8>,
-    /// Set if they are a pair. Frames and the disk have it after what earlier releases read.
+    /// Set if they are a pair. Frames and the disk have it as a trailing field.
     #[serde(skip)]
     pub pair: Option<Pair>,
 }

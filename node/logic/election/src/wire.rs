@@ -34,7 +34,7 @@ pub(super) enum Frame {
     Amnesia { term: u64 },
     /// "My disk takes no votes: elect without me."
     Mute,
-    /// The voters, if they are a pair. Only nodes that both report on a witness become one, so no earlier release gets this from them.
+    /// The voters, if they are a pair.
     Pair(VoterSet, Pair),
 }
 

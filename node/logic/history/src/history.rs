@@ -70,7 +70,7 @@ impl Snapshot {
     /// Why deletions leave no trace, if that is so.
     #[must_use]
     pub fn why_no_trash(&self) -> Option<&'static str> {
-        let why = "deleted objects are not kept: trash-days is 0, or a machine still needs its upgrade";
+        let why = "deleted objects are not kept: trash-days is 0";
         (self.context.policy.period_ms == 0).then_some(why)
     }
 

@@ -1,7 +1,7 @@
 //! Which workloads were running, and only paused, when a claim's snapshots were taken. Their data returns as after a power cut.
 //!
-//! The node that takes a snapshot records them in a hidden field of the claim. Nodes up to version 0.5 neither write nor read that
-//! field, so a snapshot without an entry may have paused any writer.
+//! The node that takes a snapshot records them in a hidden field of the claim. A snapshot without an entry may have paused any
+//! writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

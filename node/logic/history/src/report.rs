@@ -101,7 +101,7 @@ pub struct Item {
     pub summary: String,
     /// What changed.
     pub changes: Vec<Change>,
-    /// For an undo, the id of what it took back. Nodes up to version 0.4 say that only in the summary.
+    /// For an undo, the id of what it took back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
     /// Whether it only stops, starts, scales or restarts workloads, or changes what a Compose project notes about itself.
@@ -185,10 +185,10 @@ pub struct UndoRequest {
     pub partial: bool,
     /// Takes a copy of a volume that may lack writes.
     pub accept_stale: bool,
-    /// Gives claims the data that they had before the operation's updates. Version 0.3 refuses the field.
+    /// Gives claims the data that they had before the operation's updates.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_data: bool,
-    /// Without an id: takes the last operation in this namespace. Version 0.4 refuses the field.
+    /// Without an id: takes the last operation in this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
 }

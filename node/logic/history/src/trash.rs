@@ -9,7 +9,7 @@
 //!    kept, so that an undo knows when it would bring back only a part.
 //! 5. External values stay sealed. A Secret's are dropped by a key rotation, which is how an administrator makes sure that a secret is
 //!    gone.
-//! 6. A row's running time follows what version 0.3 stores, which reads past it. A row without one counts from the start that finds it.
+//! 6. A row ends with its running time. A stored row without one counts from the start that finds it.
 
 pub(crate) mod replaced;
 
@@ -176,9 +176,9 @@ pub(crate) fn latest_epoch(store: &Store) -> (EpochId, Hlc) {
 /// The deletions that end an object, as far as a store has them.
 #[must_use]
 pub fn tombstones(store: &Store, key: &ObjectKey) -> Vec<Tombstone> {
-    let tombstone = |(envelope, stamp): (&Arc<Envelope>, Hlc)| {
+    let tombstone = |(envelope, _): (&Arc<Envelope>, Hlc)| {
         let (author, position) = origin(envelope);
-        Tombstone { author, position, stamp_ms: stamp.millis() }
+        Tombstone { author, position }
     };
     store.tombstones_ending(key).into_iter().map(tombstone).chain(replaced::tombstone_of(key)).collect()
 }

@@ -73,9 +73,6 @@ pub enum SettingsError {
     /// The range is too large.
     #[error("the range of skein-addresses has more than {MAX_RANGE} addresses")]
     TooLarge,
-    /// The cluster has not reached the release that brings them.
-    #[error("skein-addresses counts once all machines are upgraded")]
-    TooEarly,
 }
 
 impl Settings {

@@ -64,7 +64,7 @@ pub struct Observed {
     pub arp_states: BTreeMap<Ipv4Addr, ArpState>,
 }
 
-/// What dates from before the third release. It keeps the earlier rules, so that an upgrade alone breaks no application.
+/// What dates from before its cutover. It keeps the earlier rules, so that an upgrade alone breaks no application.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Older {
     /// Host ports of pods here. They also take the addresses of [`Host::inner_listeners`].
@@ -152,12 +152,12 @@ pub struct Sources<'a> {
     pub observed: &'a Observed,
     /// The address at which each member's daemon was last connected with this one.
     pub linked_at: &'a BTreeMap<NodeId, IpAddr>,
-    /// What keeps the rules of earlier releases.
+    /// What is older than a rule.
     pub older: &'a Older,
     /// Whether the internet gets only what is meant for it.
     pub is_guarded: bool,
-    /// `None`: nodes do not rank themselves for addresses yet.
-    pub connectivity: Option<Connectivity>,
+    /// How this node is linked with its cluster.
+    pub connectivity: Connectivity,
     /// The Services behind the Ingress's address.
     pub proxied: &'a BTreeSet<NameIn>,
     /// Where the API's moving address would lead here.
@@ -467,7 +467,7 @@ mod tests {
             endpoints: &endpoints,
             policies: &Policies::default(),
             last_policies: &[],
-            connectivity: None,
+            connectivity: Connectivity::default(),
             proxied: &BTreeSet::new(),
             api: None,
             closed_ports: &BTreeSet::new(),

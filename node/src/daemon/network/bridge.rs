@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skein_api::stream_kind::StreamKind;
 use skein_core::node::Input;
 use skein_gossip::NodeId;
@@ -42,11 +43,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 64 << 10;
 
-/// Ignores poisoning: a panic cannot leave this data inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The frames that wait for one stream, [`wire::MAX_BACKLOG_BYTES`] at most.
 #[derive(Default)]
 struct Backlog {
@@ -56,7 +52,7 @@ struct Backlog {
 
 impl Backlog {
     fn push(&self, member: Ipv4Addr, packet: &[u8]) {
-        wire::push_frame(&mut lock(&self.frames), member, packet);
+        wire::push_frame(&mut self.frames.lock(), member, packet);
         self.filled.notify_one();
     }
 
@@ -64,7 +60,7 @@ impl Backlog {
     async fn write_to(&self, mut stream: impl AsyncWrite + Unpin) -> io::Result<()> {
         let mut frames = Vec::new();
         loop {
-            std::mem::swap(&mut *lock(&self.frames), &mut frames);
+            std::mem::swap(&mut *self.frames.lock(), &mut frames);
             if frames.is_empty() {
                 self.filled.notified().await;
                 continue;
@@ -127,7 +123,7 @@ impl Bridge {
     /// Passes a peer's packets to the network process. Those of a peer that is not far are dropped.
     pub(in crate::daemon) async fn serve(&self, peer: NodeId, stream: impl AsyncRead + Unpin) {
         let pass_on = |_: Ipv4Addr, packet: &[u8]| {
-            if let Some(address) = lock(&self.addresses).get(&peer) {
+            if let Some(address) = self.addresses.lock().get(&peer) {
                 self.to_process.push(*address, packet);
             }
         };
@@ -170,7 +166,7 @@ impl Bridge {
             let bridge = Arc::clone(self);
             while readers.try_join_next().is_some() {}
             readers.spawn(read_frames(reading, move |member: Ipv4Addr, packet: &[u8]| {
-                if let Some(backlog) = lock(&bridge.to_peers).get(&member) {
+                if let Some(backlog) = bridge.to_peers.lock().get(&member) {
                     backlog.push(member, packet);
                 }
             }));
@@ -200,7 +196,7 @@ impl Bridge {
         let mut senders: BTreeMap<(NodeId, Ipv4Addr, Route), (Arc<Backlog>, AbortHandle)> = BTreeMap::new();
         loop {
             let far = far_peers(&self.wanted.borrow());
-            lock(&self.addresses).clone_from(&far);
+            self.addresses.lock().clone_from(&far);
             let linked = self.core.query(move |node, _| {
                 let routes = far.into_iter().filter_map(|(peer, at)| Some((peer, at, node.link(&peer)?.route)));
                 routes.filter(|(_, _, route)| *route != Route::Tunnel).collect::<Vec<_>>()
@@ -217,7 +213,7 @@ impl Bridge {
             }
             before.into_values().for_each(|(_, task)| task.abort());
             while tasks.try_join_next().is_some() {}
-            *lock(&self.to_peers) = senders.iter().map(|(link, (backlog, _))| (link.1, Arc::clone(backlog))).collect();
+            *self.to_peers.lock() = senders.iter().map(|(link, (backlog, _))| (link.1, Arc::clone(backlog))).collect();
             sleep(ROUTES_INTERVAL).await;
         }
     }
@@ -261,7 +257,7 @@ async fn send(net: NetHandle, peer: NodeId, backlog: Arc<Backlog>) {
         if let Err(error) = sent {
             debug!(%peer, "the stream for the pods' packets has failed: {error}");
         }
-        lock(&backlog.frames).clear();
+        backlog.frames.lock().clear();
         sleep(RETRY_AFTER).await;
     }
 }
@@ -275,7 +271,7 @@ mod tests {
         let (member, backlog) = (Ipv4Addr::new(10, 160, 2, 1), Backlog::default());
         let packets = [vec![1; 1312], Vec::new(), vec![2; 32]];
         packets.iter().for_each(|packet| backlog.push(member, packet));
-        lock(&backlog.frames).extend([255; 100]);
+        backlog.frames.lock().extend([255; 100]);
         let (ours, theirs) = tokio::io::duplex(7);
         let mut read = Vec::new();
         let reading = read_frames(theirs, |from, packet| read.push((from, packet.to_vec())));

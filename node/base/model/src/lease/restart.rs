@@ -12,9 +12,7 @@
 //!    announcement only once the watchdog has the short ones, or a crash would leave a pod running that nobody waits for. If they have
 //!    ended instead, it first leaves the time to kill.
 //! 6. Only a daemon that has held the announced tickets withdraws them. One that has not cannot know whether their pods still run.
-//! 7. A leader of an earlier release would not wait. So nothing is announced while a member is known to have one, and a node that waits
-//!    takes no part in elections with such a member.
-//! 8. A pod under replica fencing is named by an [unleased](Ticket::unleased) ticket. Its safety does not depend on the announcement, so any
+//! 7. A pod under replica fencing is named by an [unleased](Ticket::unleased) ticket. Its safety does not depend on the announcement, so any
 //!    daemon of its node withdraws an announcement that has only such tickets.
 //!
 //! `tests/model-check/README.md` lists how two pods come to run without rules 2 to 5.
@@ -100,9 +98,6 @@ pub struct Extension {
 /// Why a restart is not announced. Its leases then last as long as after a crash.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AnnounceError {
-    /// The cluster has not switched to a release with announcements.
-    #[error("not all machines run version 0.5 yet; `skein peers` shows their versions")]
-    NotUpgraded,
     /// It was not acknowledged in time.
     #[error("no majority of the voters has recorded it; `skein status` says which machines are missing")]
     NoMajority,

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use skein_values::json::elements;
 use skein_values::shares::{Protocol, Share};
-use skein_values::{dns, engine, start_after};
+use skein_values::{engine, start_after};
 
 use super::admitted::LEVEL_ANNOTATION;
 use super::affinity::NodeAffinity;
@@ -89,14 +89,6 @@ pub struct PodNeeds {
     pub priority_class: String,
     /// Whether it never preempts, regardless of its class.
     pub never_preempts: bool,
-    /// The name of a feature it uses that first-release nodes lack.
-    pub newer_feature: Option<&'static str>,
-    /// The same for engine options and the start order. Only [`PodNeeds::of_pod`] fills this in.
-    pub engine_option: Option<&'static str>,
-    /// The same for the engine options of the fifth release. Only [`PodNeeds::of_pod`] fills this in.
-    pub late_engine_option: Option<&'static str>,
-    /// The same for `csi` volumes.
-    pub csi_volume: Option<&'static str>,
     /// How the shares among its own volumes are reached.
     pub shares: BTreeSet<Protocol>,
 }
@@ -108,8 +100,6 @@ impl PodNeeds {
         let mut needs = PodNeeds { inter_pod: InterPod::of(pod, namespace).into(), ..PodNeeds::of(&pod["spec"]) };
         // A deleted pod that only waits for finalizers will never run.
         needs.never_preempts |= pod["metadata"]["deletionTimestamp"].is_string();
-        needs.engine_option = engine_option(pod);
-        needs.late_engine_option = late_engine_option(pod);
         // An order that cannot be read is reported where the pod is started.
         let order = pod["metadata"]["annotations"][start_after::ANNOTATION].as_str().map(start_after::parse);
         let lasting = order.into_iter().flatten().flatten().filter(|it| it.until != start_after::Until::Completed);
@@ -160,8 +150,6 @@ impl PodNeeds {
             never_preempts: spec["preemptionPolicy"] == "Never",
             limits: pod_total(containers, init, limits),
             traits: PodTraits::of(spec),
-            newer_feature: newer_feature(spec),
-            csi_volume: csi_volume(spec),
             shares: elements(&spec["volumes"]).filter_map(|volume| Some(Share::of(volume)?.ok()?.protocol)).collect(),
             ..PodNeeds::default()
         };
@@ -181,38 +169,6 @@ impl PodNeeds {
     }
 }
 
-/// The first release ignores unknown fields: it would wait for a sidecar to exit, and mount empty directories.
-fn newer_feature(spec: &Value) -> Option<&'static str> {
-    let has_volume = |kind: &str| elements(&spec["volumes"]).any(|volume| volume[kind].is_object());
-    let features = [
-        ("sidecars", elements(&spec["initContainers"]).any(is_sidecar)),
-        ("readiness gates", spec["readinessGates"][0].is_object()),
-        ("persistent volumes", has_volume("persistentVolumeClaim")),
-        ("NFS volumes", has_volume("nfs")),
-    ];
-    features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature))
-}
-
-/// What a pod, a template or a Service uses that nodes before the third release would ignore.
-#[must_use]
-pub fn engine_option(object: &Value) -> Option<&'static str> {
-    let (annotations, spec) = (&object["metadata"]["annotations"], &object["spec"]);
-    let own = [
-        engine::ANNOTATION,
-        start_after::ANNOTATION,
-        dns::UPSTREAMS_ANNOTATION,
-        dns::NETWORKS_ANNOTATION,
-        dns::FIXED_ADDRESS_ANNOTATION,
-    ];
-    let mut containers = elements(&spec["containers"]).chain(elements(&spec["initContainers"]));
-    let fields = [
-        ("sysctls", spec["securityContext"]["sysctls"][0].is_object()),
-        ("stopSignal", containers.any(|container| container["lifecycle"]["stopSignal"].is_string())),
-    ];
-    let annotated = own.into_iter().map(|name| (name, annotations[name].is_string()));
-    annotated.chain(fields).find_map(|(feature, is_used)| is_used.then_some(feature))
-}
-
 fn has_routes(pod: &Value) -> bool {
     const PREFIX: &str = "traefik.";
     let text = pod["metadata"]["annotations"][engine::ANNOTATION].as_str().filter(|text| text.contains(PREFIX));
@@ -222,21 +178,6 @@ fn has_routes(pod: &Value) -> bool {
         let is_off = options.labels.get("traefik.enable").is_some_and(|value| value == "false");
         !is_off && options.labels.keys().any(|key| key.starts_with(PREFIX))
     })
-}
-
-/// The engine option of a pod or a template that nodes before the fifth release cannot read. They would leave the pod waiting.
-#[must_use]
-pub fn late_engine_option(pod: &Value) -> Option<&'static str> {
-    let text = pod["metadata"]["annotations"][engine::ANNOTATION].as_str()?;
-    // Validation refuses what cannot be read. An older node also fails on such an option that asks for nothing.
-    let all: BTreeMap<String, BTreeMap<String, serde::de::IgnoredAny>> = serde_json::from_str(text).ok()?;
-    ["clusterSocket", "lanLinks"].into_iter().find(|name| all.values().any(|options| options.contains_key(*name)))
-}
-
-/// What a pod's spec uses that nodes before the fourth release would run wrongly: they would mount an empty directory.
-#[must_use]
-pub fn csi_volume(spec: &Value) -> Option<&'static str> {
-    elements(&spec["volumes"]).any(|volume| volume["csi"].is_object()).then_some("csi volumes")
 }
 
 /// Whether an init container is a sidecar.

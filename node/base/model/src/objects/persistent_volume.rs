@@ -111,8 +111,6 @@ pub struct PersistentVolume {
     pub source: Option<VolumeSource>,
     /// Why it has no source, if that is so.
     pub why_unsupported: &'static str,
-    /// Whether it is of a CSI driver, whose shares nodes mount from the fourth release on.
-    pub is_of_driver: bool,
     /// The nodes that can reach it.
     pub affinity: NodeAffinity,
     /// The claim that it is bound to, or was.
@@ -166,7 +164,6 @@ impl PersistentVolume {
             awaits_pods: is_released && provisioner.is_some() && vacated != claim,
             source: provisioned_folder(state.key().name(), spec).or_else(|| source(spec)),
             why_unsupported: Share::of(spec).and_then(Result::err).map_or(UNSUPPORTED, ShareError::as_str),
-            is_of_driver: spec["csi"].is_object(),
             affinity: NodeAffinity::of_volume(&spec["nodeAffinity"]),
             is_released,
             claim,

@@ -262,7 +262,7 @@ fn refusal(state: &ObjectState) -> Option<String> {
         None => {}
         Some(class) if is_local_name(class) || Flag::Local.is_on(state) => {}
         Some(volume_replicas::CLASS) => {
-            let needs = "a majority of the voters, all nodes upgraded, and no selector or volumeName";
+            let needs = "a majority of the voters, and no selector or volumeName";
             return Some(format!("the class {} needs {needs}", volume_replicas::CLASS));
         }
         Some("") => {

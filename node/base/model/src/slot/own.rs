@@ -3,7 +3,7 @@
 //! 1. A slot outlives its pods, so this is stored under the pod's uid. A successor has its template's metadata and no more.
 //! 2. A label or an annotation that was removed is stored as null, and an emptied list as such, since the template may have it.
 //! 3. A slot keeps this for a few earlier pods too: one that was displaced may win its slot back.
-//! 4. Until the fourth release it was stored for the slot as a whole. Pods that were placed until then keep what they had.
+//! 4. A pod from before [`Cutover::PodMetadata`](crate::release::Cutover::PodMetadata) keeps what was stored for its slot as a whole.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub fn has_any(slot: &ObjectState) -> bool {
     slot.leaves().keys().any(|path| path.starts_with(FIELD) || path.starts_with("metadata"))
 }
 
-/// Lays a pod's own metadata over its template's. `is_old`: it was placed before the fourth release.
+/// Lays a pod's own metadata over its template's. `is_old`: see rule 4.
 pub fn overlay(store: &Store, slot: &ObjectState, (uid, is_old): (&str, bool), metadata: &mut Map<String, Value>) {
     let of_slot = slot.leaves().iter().filter(|(path, _)| is_old && path.starts_with("metadata"));
     let all = of_slot.map(|(path, leaf)| (path.clone(), leaf)).chain(leaves(slot, uid));
@@ -59,7 +59,7 @@ pub fn overlay(store: &Store, slot: &ObjectState, (uid, is_old): (&str, bool), m
         map.retain(|_, value| !value.is_null());
         metadata.extend((!map.is_empty()).then(|| (field.to_owned(), map.into())));
     }
-    // Earlier releases stored these for the slot and never showed them.
+    // Lists that were stored for the slot as a whole were never shown.
     for (path, leaf) in leaves(slot, uid) {
         let field = LISTS.into_iter().find(|field| path.strip_prefix("metadata.") == Some(field));
         let (Some(field), Scalar::Json(text)) = (field, &leaf.value) else { continue };
@@ -108,13 +108,4 @@ pub fn stored(slot: &ObjectState, uid: &str, edits: Vec<Edit>) -> Vec<Edit> {
     let dropped = others.iter().flat_map(|(_, other)| leaves(slot, other).map(|(path, _)| stored_path(other, &path)));
     let own = edits.into_iter().map(|edit| Edit { path: stored_path(uid, &edit.path), ..edit });
     dropped.map(|path| Edit { path, value: None }).chain(own).collect()
-}
-
-/// The edits that hand one pod's metadata to another. Earlier releases give a pod a new uid when it is placed.
-#[must_use]
-pub fn moved(slot: &ObjectState, from: &str, to: &str) -> Vec<Edit> {
-    let pair = |(path, leaf): (LeafPath, &Leaf)| {
-        [Edit::unset(&stored_path(from, &path)), Edit::set(&stored_path(to, &path), leaf.value.clone())]
-    };
-    leaves(slot, from).flat_map(pair).collect()
 }

@@ -29,7 +29,7 @@
 //!     pod would be stopped just before its thaw.
 //!
 //! A mount follows these rules only if the record says so. Pods on any other mount need a [lease](crate::lease), and so does the pod that
-//! takes such a mount over. That is the case before the cluster's upgrade, until the next mount after it, and on a node without a freezer.
+//! takes such a mount over. That is the case on a node without a freezer, and for a mount that has lasted since 0.5.
 
 use serde::{Deserialize, Serialize};
 

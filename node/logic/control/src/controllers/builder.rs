@@ -9,12 +9,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein_crdt_state::{ClusterId, Edit, Hlc, NameKey, ObjectKey};
+use skein_crdt_state::{ClusterId, Edit, NameKey, ObjectKey};
 use skein_gossip::{Instant, NodeId};
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::owner::OWNERS_LEAF;
 use skein_model::objects::terminating::DeletionStep;
-use skein_model::release::Feature;
 use skein_model::rendered::controller;
 use skein_model::slot::{Displaced, Placement, Value, Waiting, place};
 use skein_model::status::Event;
@@ -178,14 +177,6 @@ impl<'v> PlanBuilder<'v> {
     /// Removes a slot's pod. The slot is refilled once the pod has terminated.
     pub(super) fn empty(&mut self, slot: &SlotView) {
         self.objects.push(Step::Edit { key: slot.key.clone(), edits: vec![place(&Placement::default())] });
-    }
-
-    /// Emits an event if a starting workload was stored before the cluster supported its kind.
-    pub(super) fn begins(&mut self, workload: &ObjectKey, born: Hlc) {
-        if born.millis() < self.view.release.since_ms(Feature::WorkloadKinds) {
-            let message = "it was stored before this cluster could run its kind, and is run from now on".to_owned();
-            self.event(workload, false, "Started", message, "skein");
-        }
     }
 
     /// Emits an event about an object.

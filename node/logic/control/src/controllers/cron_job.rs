@@ -10,7 +10,7 @@ use skein_model::objects::job::JobSpec;
 use skein_model::objects::schedule::ScheduleError;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::{CRON_JOB_KIND, JOB_KIND};
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_model::rendered::rfc3339;
 
 use super::announced::ReportedConditions;
@@ -31,7 +31,6 @@ const SCHEDULED_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timest
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: CRON_JOB_KIND,
     set_kind: Some(JOB_KIND),
-    feature: Feature::WorkloadKinds,
     controller: SOURCE,
     is_one_at_a_time: false,
     read: |object| Spec::new(CronJobSpec::of(object)),
@@ -151,7 +150,7 @@ fn due(
     if let Some(next_ms) = schedule.next(now_ms) {
         builder.requeue_at_wall_time(next_ms);
     }
-    let after_ms = runs.scheduled_ms.max(spec.since_ms).max(view.release.since_ms(Feature::WorkloadKinds));
+    let after_ms = runs.scheduled_ms.max(spec.since_ms).max(view.cutovers.since_ms(Cutover::CronSchedules));
     let due_ms = schedule.latest(after_ms, now_ms);
     let is_late = |due_ms: u64| spec.starting_deadline_ms.is_some_and(|ms| now_ms > due_ms.saturating_add(ms));
     if let Some(due_ms) = due_ms.filter(|due_ms| is_late(*due_ms)) {
@@ -190,9 +189,6 @@ fn make_job(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>, due_ms: u64) {
             builder.ending.insert(active.clone());
             builder.event(key, false, "SuccessfulDelete", format!("Deleted job {}", active.name()), SOURCE);
         }
-    }
-    if spec.runs == Runs::default() && cron_job.jobs.is_empty() {
-        builder.begins(key, spec.born);
     }
     builder.event(key, false, "SuccessfulCreate", format!("Created job {}", job.name()), SOURCE);
     builder.objects.push(Step::Edit { key: job, edits: job_edits(key, spec, &view.cluster, due_ms) });

@@ -13,7 +13,6 @@ use skein_gossip::injected::{self, Bug};
 use skein_model::objects::daemon::{DaemonSetSpec, runs_on};
 use skein_model::objects::spec::Spec;
 use skein_model::objects::{DAEMON_SET_KIND, REVISION_KIND};
-use skein_model::release::Feature;
 use skein_model::slot::{Placement, SLOT_KIND, place};
 
 use super::Step;
@@ -38,7 +37,6 @@ const QUOTA_RETRY: Duration = Duration::from_secs(5);
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: DAEMON_SET_KIND,
     set_kind: Some(REVISION_KIND),
-    feature: Feature::WorkloadKinds,
     controller: "daemonset-controller",
     is_one_at_a_time: false,
     read: |object| Spec::new(DaemonSetSpec::of(object)),
@@ -64,9 +62,6 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
         // `garbage` deletes it once its pods are gone.
         builder.ending.extend(workload.sets.iter().map(|set| set.key.clone()));
         return;
-    }
-    if workload.sets.is_empty() {
-        builder.begins(&workload.key, spec.common.born);
     }
     let Some(latest) = revision::in_force(builder, announced, workload, &spec.common) else { return };
     let mut nodes: BTreeMap<NodeId, OnNode<'v>> = BTreeMap::new();
@@ -94,8 +89,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
 
 /// Whether the leader writes the slots of a DaemonSet, since a quota counts them.
 fn is_under_quota(view: &View, workload: &WorkloadView) -> bool {
-    view.release.has(Feature::DaemonSetQuotas)
-        && workload.key.namespace().is_some_and(|namespace| view.policies.quotas.contains_key(namespace))
+    workload.key.namespace().is_some_and(|namespace| view.policies.quotas.contains_key(namespace))
 }
 
 /// Under a quota, writes the slots of the nodes that have none. Returns why one of them gets none.

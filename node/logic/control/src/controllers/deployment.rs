@@ -13,7 +13,6 @@ use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::{DeploymentSpec, Strategy};
 use skein_model::objects::{DEPLOYMENT_KIND, REPLICA_SET_KIND};
-use skein_model::release::Feature;
 use skein_model::slot::SLOT_KIND;
 
 use super::announced::ReportedConditions;
@@ -36,7 +35,6 @@ const SOURCE: &str = "deployment-controller";
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: DEPLOYMENT_KIND,
     set_kind: Some(REPLICA_SET_KIND),
-    feature: Feature::Deployments,
     controller: SOURCE,
     is_one_at_a_time: false,
     read: |object| Spec::new(DeploymentSpec::of(object)),
@@ -128,7 +126,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
     rollout::scale_adopted(builder, deployment, &tally);
     rollout::wait_for_min_ready(builder, deployment);
     // An unfinished rollout may be rolled back, so a paused Deployment prunes nothing.
-    let limit = (!spec.paused).then(|| rollback::history_limit(view, workload, spec.revision_history_limit));
+    let limit = (!spec.paused).then(|| rollback::history_limit(workload, spec.revision_history_limit));
     let history = History { sets: deployment.replica_sets, change_cause: &spec.change_cause, limit };
     history::reconcile(builder, history, current);
     events(builder, deployment, &tally);

@@ -1,6 +1,6 @@
 //! Evicts ownerless pods from nodes that have a `NoExecute` taint, or are unreachable. The pods of workloads follow their partition policy.
 //!
-//! 1. Only pods made under the release that began to evict are evicted: an upgrade must not delete what earlier releases kept.
+//! 1. Only pods made since the [`Cutover`] are evicted: an upgrade must delete nothing.
 //! 2. Only a quorate leader evicts from an unreachable node. Otherwise a node that is cut off would delete the pods of all others.
 //! 3. Unless its toleration says otherwise, a pod stays on a laptop that sleeps, and with data that is on its node alone. A successor
 //!    could not run elsewhere, and nothing would start the pod again when the machine is back.
@@ -13,7 +13,7 @@ use skein_crdt_state::Kind;
 use skein_gossip::Instant;
 use skein_model::objects::taint::{DEFAULT_TOLERATION_S, Tolerance, UNREACHABLE, tolerance};
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 
 use super::builder::PlanBuilder;
 use super::refill::{Condition, evicted_by_taint};
@@ -21,7 +21,7 @@ use crate::view::{LOST_AFTER, NodeView, OwnerlessPodView, PodView, View};
 
 pub(super) fn solo_pods(builder: &mut PlanBuilder<'_>) {
     let view = builder.view;
-    let is_new = |born_ms: u64| view.release.had_at(Feature::TaintEviction, born_ms);
+    let is_new = |born_ms: u64| view.cutovers.applies(Cutover::TaintEviction, born_ms);
     for solo in view.pods.iter().filter(|solo| is_new(solo.born_ms) && !solo.deletion.is_marked) {
         let running = solo.pod.as_ref().filter(|pod| !pod.has_ended());
         let Some(node) = running.and_then(|pod| view.nodes.get(&pod.node)) else { continue };
@@ -49,7 +49,7 @@ fn evict(builder: &mut PlanBuilder<'_>, solo: &OwnerlessPodView, node: &NodeView
 
 /// When a pod is evicted from its unreachable node; `None`: never.
 pub(super) fn unreachable_until(view: &View, node: &NodeView, solo: &OwnerlessPodView) -> Option<Instant> {
-    if node.alive || !view.release.had_at(Feature::LostNodeEviction, solo.born_ms) {
+    if node.alive || !view.cutovers.applies(Cutover::LostNodeEviction, solo.born_ms) {
         return None;
     }
     let seconds = match tolerance(&solo.needs.tolerations, UNREACHABLE, "") {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use skein_crdt_state::{Edit, ObjectKey, Scalar, path};
 use skein_model::objects::template::PodTemplate;
 use skein_model::objects::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION, ROLLED_OUT_NOTE};
-use skein_model::release::Feature;
 
 use super::Step;
 use super::builder::{PlanBuilder, set_text};
@@ -99,7 +98,7 @@ fn revisions(sets: &[PodSetView], current: Option<&PodSetView>) -> BTreeMap<Obje
 
 /// Notes that all of a workload's pods are available with this set's template. The rollout then stays complete, also if a pod fails later.
 pub(super) fn note_rolled_out(builder: &mut PlanBuilder<'_>, set: &PodSetView) {
-    if set.spec.rolled_out < set.spec.revision && builder.view.release.has(Feature::RolledOutRevisions) {
+    if set.spec.rolled_out < set.spec.revision {
         let number = Scalar::Int(set.spec.revision.try_into().unwrap_or(i64::MAX));
         builder.objects.push(Step::Edit { key: set.key.clone(), edits: vec![Edit::set(ROLLED_OUT_NOTE, number)] });
     }

@@ -13,7 +13,6 @@ use skein_crdt_state::ObjectKey;
 use skein_model::objects::JOB_KIND;
 use skein_model::objects::job::{JobEnd, JobSpec, write_indexes};
 use skein_model::objects::spec::Spec;
-use skein_model::release::Feature;
 use skein_model::slot::past::{Attempt, Ended, Meaning};
 
 use super::announced::ReportedConditions;
@@ -40,7 +39,6 @@ const SOURCE: &str = "job-controller";
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: JOB_KIND,
     set_kind: None,
-    feature: Feature::WorkloadKinds,
     controller: SOURCE,
     is_one_at_a_time: false,
     read: |object| Spec::new(JobSpec::of(object)),
@@ -65,13 +63,13 @@ impl<'v> Job<'v> {
         Some(Job { key: &workload.key, spec: workload.spec.of_kind::<JobSpec>()?, set: workload.sets.first()? })
     }
 
-    fn has_one_side(self, view: &View) -> bool {
-        minority::has_one_side(view, &self.spec.origin)
+    fn has_one_side(self) -> bool {
+        minority::has_one_side(&self.spec.origin)
     }
 
     /// Whether a pod that is being stopped must end before it is counted and replaced.
-    fn awaits_ends(self, view: &View) -> bool {
-        self.spec.awaits_ends && self.has_one_side(view)
+    fn awaits_ends(self) -> bool {
+        self.spec.awaits_ends && self.has_one_side()
     }
 
     /// Whether this side of a partition runs it.
@@ -86,7 +84,7 @@ impl<'v> Job<'v> {
     fn may_fail(self, view: &View) -> bool {
         let runs_elsewhere =
             |slot: &SlotView| is_active(slot) && slot.pod.as_ref().is_some_and(|pod| view.is_lost(&pod.node));
-        view.quorate || !self.has_one_side(view) || !self.set.slots.iter().any(runs_elsewhere)
+        view.quorate || !self.has_one_side() || !self.set.slots.iter().any(runs_elsewhere)
     }
 }
 
@@ -281,9 +279,6 @@ fn start<'v>(builder: &mut PlanBuilder<'v>, job: Job<'v>, tally: &Tally, spare: 
         }
     }
     let missing = free.saturating_sub(spare.len());
-    if missing > 0 && set.slots.is_empty() {
-        builder.begins(job.key, set.spec.born);
-    }
     new_slots(builder, job.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
 }
 

@@ -7,7 +7,6 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Store};
 use skein_model::objects::REVISION_KIND;
 use skein_model::objects::owner::OwnerReference;
 use skein_model::objects::spec::Spec;
-use skein_model::release::Feature;
 use skein_model::slot::WORKLOAD_DEPTH;
 
 use super::announced::ReportedConditions;
@@ -33,8 +32,6 @@ pub struct WorkloadKind {
     pub name: &'static str,
     /// The kind that owns its slots, such as one object per template; `None` if the workload owns them.
     pub set_kind: Option<&'static str>,
-    /// What the cluster needs to run it. Every possible leader must support it.
-    pub feature: Feature,
     /// The source component of its events.
     pub controller: &'static str,
     /// Whether a pod must wait for its predecessor to terminate.

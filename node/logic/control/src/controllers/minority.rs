@@ -16,7 +16,6 @@ use skein_crdt_state::{ObjectKey, Store};
 use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
 use skein_model::objects::minority::{Origin, runs_at};
-use skein_model::release::Feature;
 use skein_values::kind::RUNS_AT_ANNOTATION;
 
 use super::Step;
@@ -27,14 +26,14 @@ use crate::view::{CONTACT_INTERVAL, LOST_AFTER, NodeView, View};
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Whether rules 1 to 3 apply.
-pub(super) fn has_one_side(view: &View, origin: &Origin) -> bool {
-    !origin.runs_on_every_side && view.release.has(Feature::JobAttempts) && !injected::is(Bug::JobsOnEverySide)
+pub(super) fn has_one_side(origin: &Origin) -> bool {
+    !origin.runs_on_every_side && !injected::is(Bug::JobsOnEverySide)
 }
 
 /// Whether this side runs a workload. `is_new`: nothing says that another side has seen it.
 pub(super) fn runs_here(view: &View, origin: &Origin, is_new: impl FnOnce() -> bool) -> bool {
     let is_here = |node: Option<NodeId>| node.and_then(|node| view.nodes.get(&node)).is_some_and(|node| !node.lost);
-    !has_one_side(view, origin) || view.quorate || is_here(origin.runs_at) || (is_here(origin.creator) && is_new())
+    !has_one_side(origin) || view.quorate || is_here(origin.runs_at) || (is_here(origin.creator) && is_new())
 }
 
 /// Whether rule 5 puts the start of a workload's work off. If so, another plan follows.
@@ -46,7 +45,7 @@ pub(super) fn must_wait(builder: &mut PlanBuilder<'_>, origin: &Origin) -> bool 
     let answering = nodes().filter(|node| !node.lost).count() - silent;
     // A new leader takes the nodes that it has never heard for present.
     let is_new = !view.quorate && view.now.mono.since(view.watching_since) < LOST_AFTER;
-    let waits = has_one_side(view, origin) && (is_new || (silent > 0 && answering * 2 <= nodes().count()));
+    let waits = has_one_side(origin) && (is_new || (silent > 0 && answering * 2 <= nodes().count()));
     if waits {
         builder.requeue_at(view.now.mono + RETRY_AFTER);
     }
@@ -57,7 +56,7 @@ pub(super) fn must_wait(builder: &mut PlanBuilder<'_>, origin: &Origin) -> bool 
 pub(super) fn take_on(builder: &mut PlanBuilder<'_>, key: &ObjectKey, origin: &Origin) {
     let view = builder.view;
     let wanted = if view.quorate { None } else { origin.runs_at.or(Some(view.me)) };
-    if has_one_side(view, origin) && wanted != origin.runs_at {
+    if has_one_side(origin) && wanted != origin.runs_at {
         builder.objects.push(Step::Edit { key: key.clone(), edits: vec![runs_at(wanted)] });
     }
 }

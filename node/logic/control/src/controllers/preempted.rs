@@ -2,7 +2,6 @@
 
 use skein_crdt_state::ObjectKey;
 use skein_model::objects::POD_KIND;
-use skein_model::release::Feature;
 use skein_model::rendered::rfc3339;
 use skein_model::slot::attempts::{Disruption, is_of_job};
 use skein_model::slot::{Placement, place, pod_name};
@@ -18,7 +17,7 @@ use crate::view::View;
 pub(super) fn step(view: &View, victim: &Victim<'_>) -> Step {
     let key = victim.key.clone();
     match victim.solo {
-        None if is_of_job(&key) && view.release.has(Feature::JobAttempts) => {
+        None if is_of_job(&key) => {
             Step::Edit { key, edits: job::removal(view, victim.pod, Disruption::Preemption).edits_of_job() }
         }
         None => Step::Edit { key, edits: vec![place(&Placement::default())] },

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use skein_gossip::{Instant, NodeId};
 use skein_model::objects::partition::PartitionPolicy;
-use skein_model::release::Feature;
 use skein_model::slot::{Displaced, MOVE_PATIENCE, Placement, place, pod_name};
 
 use super::builder::PlanBuilder;
@@ -35,7 +34,7 @@ impl Rebalancer {
     /// Adds a move to a plan that has nothing else to write, if one is due.
     pub(super) fn plan(&mut self, view: &View, plan: &mut Plan) {
         let now = view.now.mono;
-        if now < self.search_at || !plan.writes_nothing() || !view.release.has(Feature::Rebalancing) {
+        if now < self.search_at || !plan.writes_nothing() {
             return;
         }
         self.search_at = now + SEARCH_EVERY;

@@ -15,7 +15,6 @@ use skein_model::objects::data::note;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::taint::{Effect, NOT_READY, Taint, Tolerance, UNREACHABLE, tolerance};
-use skein_model::release::Feature;
 use skein_model::slot::{Displaced, Value};
 use skein_model::status::{ContainerPhase, ContainerStatus, Phase};
 
@@ -350,7 +349,7 @@ pub(super) fn fill<'v>(
         avoid: node,
         displaces,
         sole: slot.sole,
-        waiting: slot.waiting.filter(|_| builder.view.release.has(Feature::PodIdentity)),
+        waiting: slot.waiting,
         evicted: false,
         must_leave: false,
         data_nodes,

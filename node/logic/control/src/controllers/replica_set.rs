@@ -5,7 +5,6 @@ use skein_crdt_state::ObjectKey;
 use skein_model::objects::REPLICA_SET_KIND;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::{PodSetSpec, min_ready_seconds};
-use skein_model::release::Feature;
 use skein_model::rendered::{generation, time};
 
 use super::announced::ReportedConditions;
@@ -21,7 +20,6 @@ use crate::view::WorkloadView;
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: REPLICA_SET_KIND,
     set_kind: None,
-    feature: Feature::Deployments,
     controller: "replicaset-controller",
     is_one_at_a_time: false,
     read: |object| Spec::new(PodSetSpec::of(object)),

@@ -3,7 +3,7 @@
 use skein_model::objects::REPLICATION_CONTROLLER_KIND;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::PodSetSpec;
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
@@ -12,14 +12,13 @@ use super::kind::WorkloadKind;
 use super::replica_set;
 use crate::view::{View, WorkloadView};
 
-const ONLY_STORED: &str = "it runs no pods, because it was created while not all nodes could run its kind; once they are upgraded, delete it \
-                           and create it again";
+const ONLY_STORED: &str =
+    "it runs no pods, because it was created before skein could run its kind; delete it and create it again";
 
 /// ReplicationControllers.
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: REPLICATION_CONTROLLER_KIND,
     set_kind: None,
-    feature: Feature::ReplicationControllers,
     controller: "replication-controller",
     is_one_at_a_time: false,
     read: |object| Spec::new(PodSetSpec::of(object)),
@@ -30,13 +29,12 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status: replica_set::status,
 };
 
-/// Earlier releases stored these with any fields and ran none, and an upgrade must not start what nobody expects.
+/// Before the cutover these were stored with any fields and never run, and an upgrade must not start what nobody expects.
 fn is_only_stored(view: &View, workload: &WorkloadView) -> bool {
-    let is_old = |spec: &PodSetSpec| spec.born.millis() < view.release.since_ms(Feature::ReplicationControllers);
+    let is_old = |spec: &PodSetSpec| !view.cutovers.applies(Cutover::ReplicationControllers, spec.born.millis());
     // One that has pods is run, whatever the clocks say.
     let has_slots = workload.sets.iter().any(|set| !set.slots.is_empty());
-    !view.release.has(Feature::ReplicationControllers)
-        || (!has_slots && workload.spec.of_kind::<PodSetSpec>().is_some_and(is_old))
+    !has_slots && workload.spec.of_kind::<PodSetSpec>().is_some_and(is_old)
 }
 
 fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {

@@ -50,7 +50,7 @@ pub(super) fn in_force<'v>(
     if current.is_none() && valid {
         create(builder, workload, spec);
     }
-    let limit = Some(rollback::history_limit(builder.view, workload, spec.revision_history_limit));
+    let limit = Some(rollback::history_limit(workload, spec.revision_history_limit));
     history::reconcile(builder, History { sets: &workload.sets, change_cause: &spec.change_cause, limit }, current);
     match current {
         Some(set) => Some(Revision::of(set)),

@@ -18,7 +18,6 @@ use skein_crdt_state::{Edit, LeafPath, ObjectKey, ObjectState, Scalar, Store};
 use skein_model::objects::template::{TEMPLATE_HASH_LABEL, is_of_template};
 use skein_model::objects::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 use skein_model::objects::{DAEMON_SET_KIND, JOB_KIND};
-use skein_model::release::Feature;
 use skein_model::status::{ContainerPhase, ContainerStatus};
 
 use super::builder::{PlanBuilder, set_text};
@@ -48,14 +47,9 @@ pub(crate) fn is_asked_for(workload: &ObjectState) -> bool {
     workload.get(&annotation(ROLLBACK_ANNOTATION)).and_then(Scalar::as_str) == Some("auto")
 }
 
-/// Whether a workload is rolled back if its rollout fails. Leaders of earlier releases would not keep the notes up to date.
-pub(super) fn applies(view: &View, workload: &WorkloadView) -> bool {
-    workload.asks_for_rollback && view.release.has(Feature::AutomaticRollback)
-}
-
 /// How many old templates a workload keeps: one at least, if it may have to go back to it.
-pub(super) fn history_limit(view: &View, workload: &WorkloadView, asked: usize) -> usize {
-    asked.max(usize::from(applies(view, workload)))
+pub(super) fn history_limit(workload: &WorkloadView, asked: usize) -> usize {
+    asked.max(usize::from(workload.asks_for_rollback))
 }
 
 /// What this leader has seen of the templates on trial, by the keys of their sets.
@@ -80,7 +74,7 @@ impl Trials {
     pub(super) fn plan(&mut self, view: &View, store: &Store, plan: &mut Plan) {
         let (before, missing) = (std::mem::take(&mut self.0), OnceCell::new());
         let (mut builder, now_ms) = (PlanBuilder::new(view), view.now.wall_ms);
-        for workload in view.workloads.iter().filter(|workload| applies(view, workload)) {
+        for workload in view.workloads.iter().filter(|workload| workload.asks_for_rollback) {
             let Some(object) = store.object(&workload.key).filter(|_| !workload.spec.is_terminating()) else {
                 continue;
             };

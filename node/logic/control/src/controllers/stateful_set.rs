@@ -11,15 +11,14 @@ use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::stateful::StatefulSetSpec;
 use skein_model::objects::{REVISION_KIND, STATEFUL_SET_KIND};
-use skein_model::release::Feature;
 
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::deployment::new_slot;
+use super::history;
 use super::kind::WorkloadKind;
 use super::refill::{self, Condition};
 use super::revision::{self, Revision};
-use super::{history, rollback};
 use crate::view::{Availability, PodSetView, PodView, SlotView, View, WorkloadView};
 
 mod claims;
@@ -31,7 +30,6 @@ mod status;
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: STATEFUL_SET_KIND,
     set_kind: Some(REVISION_KIND),
-    feature: Feature::WorkloadKinds,
     controller: "statefulset-controller",
     is_one_at_a_time: true,
     read: |object| Spec::new(StatefulSetSpec::of(object)),
@@ -80,12 +78,9 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
     let Some(latest) = revision::in_force(builder, announced, workload, &spec.common) else { return };
     let before = revision::before(workload).filter(|set| !set.slots.is_empty()).map(Revision::of);
     let (places, lingering) = (places(builder, workload), lingering(builder.view, &workload.key));
-    if places.is_empty() && spec.replicas > 0 {
-        builder.begins(&workload.key, spec.common.born);
-    }
     let have_all_reported =
         *builder.have_all_reported.get_or_init(|| builder.view.nodes.values().all(|node| node.reported || !node.alive));
-    let rolls_back = rollback::applies(builder.view, workload);
+    let rolls_back = workload.asks_for_rollback;
     let all =
         StatefulSet { key: &workload.key, spec, latest, before, places, lingering, have_all_reported, rolls_back };
     let sets: Vec<&PodSetView> = workload.sets.iter().collect();

@@ -6,6 +6,7 @@ mod admitted;
 mod adoption;
 mod affinity;
 mod cron_jobs;
+mod cutovers;
 mod daemon_sets;
 mod data;
 mod devices;

@@ -12,9 +12,10 @@ use skein_model::fitness::Fault;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::quota::Quota;
 use skein_model::objects::taint::Taint;
+use skein_model::release::Cutovers;
 
 use super::builder::PlanBuilder;
-use crate::view::{NodeView, Release, View, VolumeClaims, WorkloadView};
+use crate::view::{NodeView, View, VolumeClaims, WorkloadView};
 
 /// The idle workloads, and the cluster state in which they were idle.
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ pub(super) struct Unchanged {
     left: BTreeMap<NodeId, Arc<str>>,
     has_half: bool,
     quorate: bool,
-    release: Option<Release>,
+    cutovers: Option<Cutovers>,
     lingering: BTreeSet<String>,
     volume_claims: VolumeClaims,
     volumes: Arc<BTreeMap<String, PersistentVolume>>,
@@ -84,7 +85,7 @@ impl Unchanged {
     pub(super) fn begin(&mut self, view: &View) {
         let facts = || view.nodes.values().map(NodeFacts::of);
         let same = (self.has_half, self.quorate) == (view.has_half(), view.quorate)
-            && self.release == Some(view.release)
+            && self.cutovers == Some(view.cutovers)
             && self.left == view.left
             && self.lingering == view.lingering
             && self.volume_claims == view.volume_claims
@@ -98,7 +99,7 @@ impl Unchanged {
                 left: view.left.clone(),
                 has_half: view.has_half(),
                 quorate: view.quorate,
-                release: Some(view.release),
+                cutovers: Some(view.cutovers),
                 lingering: view.lingering.clone(),
                 volume_claims: view.volume_claims.clone(),
                 volumes: view.policies.volumes.clone(),

@@ -12,7 +12,6 @@ use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::stateful::StatefulSetSpec;
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
-use skein_model::release::Feature;
 use skein_model::slot::WORKLOAD_DEPTH;
 use skein_values::kind::STATEFUL_SET_KIND;
 
@@ -354,7 +353,5 @@ impl<'v> Volumes<'v> {
 
 /// Whether a node has what a volume on a server needs. Others need nothing.
 fn can_mount(node: &NodeView, volume: &PersistentVolume) -> bool {
-    volume.protocol().is_none_or(|protocol| {
-        node.can_mount(protocol) && (!volume.is_of_driver || node.features.has(Feature::CsiVolumes))
-    })
+    volume.protocol().is_none_or(|protocol| node.can_mount(protocol))
 }

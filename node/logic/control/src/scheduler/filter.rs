@@ -4,7 +4,6 @@ use skein_model::devices::Amounts;
 use skein_model::fitness::Fault;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{Effect, Taint};
-use skein_model::release::Feature;
 use skein_values::shares::Protocol;
 
 use super::NodeCapacity;
@@ -21,8 +20,6 @@ pub enum FilterReason<'a> {
     Unfit(&'a Fault),
     /// It is an observer: it runs nothing.
     Observes,
-    /// Its release lacks this feature of the pod.
-    Outdated(&'a str),
     /// It runs pods as plain processes, which the pod's namespace forbids.
     NoContainers,
     /// The pod names another node.
@@ -88,18 +85,6 @@ pub(crate) fn refusal<'a>(capacity: &NodeCapacity<'a>, needs: &'a PodNeeds) -> O
     }
     if !capacity.is_open && !node.is_ready() {
         return Some(FilterReason::NotReady);
-    }
-    if let Some(feature) = needs.newer_feature.filter(|_| !node.features.has(Feature::Sidecars)) {
-        return Some(FilterReason::Outdated(feature));
-    }
-    if let Some(feature) = needs.engine_option.filter(|_| !node.features.has(Feature::EngineOptions)) {
-        return Some(FilterReason::Outdated(feature));
-    }
-    if let Some(feature) = needs.late_engine_option.filter(|_| !node.features.has(Feature::ClusterSocket)) {
-        return Some(FilterReason::Outdated(feature));
-    }
-    if let Some(feature) = needs.csi_volume.filter(|_| !node.features.has(Feature::CsiVolumes)) {
-        return Some(FilterReason::Outdated(feature));
     }
     if needs.needs_containers && node.capacity.runs_processes() {
         return Some(FilterReason::NoContainers);

@@ -10,13 +10,12 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::Taint;
-use skein_model::release::{Feature, Features};
 use skein_model::runtime::Capacity;
 
 use super::{Ask, ClusterCapacity};
 use crate::view::images::{Architectures, Images};
 use crate::view::used::Used;
-use crate::view::{NodeView, Policies, Release, View};
+use crate::view::{NodeView, Policies, View};
 
 mod inter_pod;
 mod plain;
@@ -35,7 +34,6 @@ fn node(n: u16) -> NodeView {
         taints: Arc::default(),
         unschedulable: false,
         observes: false,
-        features: Features::SUPPORTED,
         offer: Arc::default(),
         is_shutting_down: false,
         lacks_pod_network: false,
@@ -70,7 +68,7 @@ fn view(nodes: impl IntoIterator<Item = NodeView>) -> View {
         cluster: ClusterId([1; 16]),
         me: NodeId([0; 32]),
         quorate: true,
-        release: Release::new(1, |_| 0),
+        cutovers: skein_model::release::Cutovers::default(),
         here: nodes.len(),
         seen: nodes.len(),
         nodes,
@@ -386,54 +384,13 @@ fn a_node_gets_no_pod_whose_image_it_cannot_run() {
 }
 
 #[test]
-fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
-    let view = view([NodeView { features: Features::before(Feature::Sidecars), ..node(1) }, node(2)]);
-    let capacity = ClusterCapacity::new(&view, Vec::new());
-    for (feature, spec) in [
-        ("sidecars", json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}]})),
-        ("readiness gates", json!({"readinessGates": [{"conditionType": "a"}]})),
-        ("NFS volumes", json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]})),
-        ("persistent volumes", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]})),
-    ] {
-        let explanation = capacity.explain(&pod(spec), 0);
-        assert!(
-            explanation.starts_with("1/2")
-                && explanation.contains(&format!("n1: its release of skein has no {feature}")),
-            "{explanation}"
-        );
-    }
-    assert_eq!(capacity.explain(&pod(json!({})), 0), "2/2 nodes are available.");
-}
-
-#[test]
-fn an_older_node_gets_no_pod_with_the_clusters_socket() {
-    let view = view([NodeView { features: Features::before(Feature::ClusterSocket), ..node(1) }, node(2)]);
-    let annotations = json!({"skein.dev/engine": r#"{"a": {"clusterSocket": "/s"}}"#});
-    let pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "a"}]}});
-    let explanation = ClusterCapacity::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
-    assert!(explanation.contains("[n1: its release of skein has no clusterSocket; upgrade it]"), "{explanation}");
-}
-
-#[test]
-fn a_node_before_the_third_release_gets_no_pod_whose_annotations_it_would_ignore() {
-    let view = view([NodeView { features: Features::before(Feature::EngineOptions), ..node(1) }, node(2)]);
-    let pod = json!({"metadata": {"annotations": {"skein.dev/engine": "{}"}}, "spec": {"containers": [{"name": "a"}]}});
-    let explanation = ClusterCapacity::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
-    assert!(explanation.contains("[n1: its release of skein has no skein.dev/engine; upgrade it]"), "{explanation}");
-}
-
-#[test]
-fn a_share_is_not_given_to_an_earlier_release_nor_to_a_node_that_cannot_mount_it() {
+fn a_share_is_not_given_to_a_node_that_cannot_mount_it() {
     let labels = Arc::new([("skein.dev/smb".to_owned(), "false".to_owned())].into());
-    let view = view([
-        NodeView { features: Features::before(Feature::CsiVolumes), ..node(1) },
-        NodeView { labels, ..node(2) },
-        node(3),
-    ]);
+    let view = view([NodeView { labels, ..node(2) }, node(3)]);
     let csi = json!({"driver": "smb.csi.k8s.io", "volumeAttributes": {"source": "//nas/films"}});
     let explanation =
         ClusterCapacity::new(&view, Vec::new()).explain(&pod(json!({"volumes": [{"name": "v", "csi": csi}]})), 0);
-    for phrase in ["1/3 nodes", "n1: its release of skein has no csi volumes", "n2: it cannot mount SMB"] {
+    for phrase in ["1/2 nodes", "n2: it cannot mount SMB"] {
         assert!(explanation.contains(phrase), "{explanation}");
     }
 }

@@ -3,7 +3,7 @@
 //! - What is adopted keeps its key and only gains an owner reference, so no pod restarts. It loses the reference with the labels.
 //! - Of several workloads that select it, the first by kind and key takes it, so that two leaders choose alike.
 //! - Only workloads under the default partition policy adopt: a pod that they did not start has obeyed no other.
-//! - Earlier releases adopted nothing, and an upgrade must change nothing that runs. So both must have been created since.
+//! - An upgrade must change nothing that runs. So both must have been created since [`Cutover::Adoption`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use skein_model::objects::REPLICA_SET_KIND;
 use skein_model::objects::owner::{OWNERS_LEAF, OwnerReference, Ownership};
 use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::workload::{DeploymentSpec, PodSetSpec, Selector};
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_model::rendered::controller;
 
 use super::{OwnerlessPodView, View, ViewCache, WorkloadView};
@@ -41,10 +41,10 @@ struct Search<'a> {
 pub(super) fn assign(store: &Store, cache: &mut ViewCache, view: &mut View) {
     let sets: Vec<(&Arc<WorkloadView>, &PodSetSpec)> =
         view.workloads.iter().filter_map(|set| Some((set, set.spec.of_kind::<PodSetSpec>()?))).collect();
-    if sets.is_empty() || !view.release.has(Feature::Adoption) {
+    if sets.is_empty() {
         return;
     }
-    let mut search = Search { store, cache, since_ms: view.release.since_ms(Feature::Adoption), edits: Vec::new() };
+    let mut search = Search { store, cache, since_ms: view.cutovers.since_ms(Cutover::Adoption), edits: Vec::new() };
     let adopters = search.adopters(sets.iter().map(|&(set, spec)| (&**set, &spec.selector)));
     for pod in view.pods.iter().filter(|pod| !pod.deletion.is_marked) {
         if let Some(owner) = search.owner(&adopters, &pod.key, &pod.ownership) {

@@ -43,7 +43,7 @@ impl View {
             me: component.me,
             reachability: component.reachability.clone(),
             quorate: component.quorate,
-            release: component.release,
+            cutovers: component.cutovers,
             here,
             seen: seen.len(),
             nodes,

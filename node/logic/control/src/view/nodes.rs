@@ -10,7 +10,6 @@ use skein_model::fitness::{Failure, Fault, Fitness, Part};
 use skein_model::objects::needs::text_map;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
-use skein_model::release::{Feature, Features};
 use skein_model::sites::{MAIN_SITE, ROAMS_LABEL, SITE_LABEL};
 use skein_model::slot::Bids;
 use skein_model::status::{Bid, storage_of};
@@ -105,9 +104,6 @@ pub(super) fn views(
         view.topology.is_unsure = component.unsure_of_site.contains(id);
         let unwitnessed = component.unwitnessed.get(id).filter(|_| view.lost);
         view.topology.silent_since = unwitnessed.map(|since| last_contact.max(*since));
-        if !component.release.has(Feature::Sites) {
-            view.topology = NodeTopology::default();
-        }
         view.used = cache.used.get(id).cloned().unwrap_or_default();
         Some((*id, view))
     };
@@ -176,7 +172,6 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         taints: cache.taints(id, &spec.taints, now.mono),
         unschedulable: spec.unschedulable,
         observes: store.members().is_observer(&id),
-        features: status.as_ref().map_or(Features::SUPPORTED, |status| Features::of(status.speaks)),
         lacks_pod_network: status.as_ref().is_some_and(|status| !status.network.lacks.is_empty()),
         is_shutting_down: status.as_ref().is_some_and(|status| status.is_shutting_down),
         images: Images::of(&capacity.images),

@@ -25,7 +25,7 @@ use skein_model::objects::terminating::{
     is_in_foreground_deletion,
 };
 use skein_model::objects::{ROOT_CA_NAME, account};
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::{SLOT_KIND, WORKLOAD_DEPTH};
 use skein_model::terminating_pod;
@@ -261,9 +261,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
     if !cache.dependents.owners.is_empty() {
         by_owners(store, cache, view, &mut unblocked, &mut scan);
     }
-    if view.release.has(Feature::WaitingDeletions) {
-        finish_marked(store, &cache.dependents, view.now.wall_ms, &mut scan);
-    }
+    finish_marked(store, &cache.dependents, view.now.wall_ms, &mut scan);
     let mut finished: Vec<(&ObjectKey, &str)> = unblocked.iter().map(|key| (key, FOREGROUND)).collect();
     let emptying: Vec<&ObjectKey> =
         cache.dependents.emptying.difference(&unblocked).filter(|key| store.is_live(key)).collect();
@@ -336,7 +334,7 @@ fn deletion(object: &ObjectState, view: &View) -> DeletionStep {
         DEFINITION_KIND => Some(CLEANUP),
         _ => None,
     };
-    Deletion::of(object).request(protection.filter(|_| view.release.has(Feature::WaitingDeletions)), view.now.wall_ms)
+    Deletion::of(object).request(protection, view.now.wall_ms)
 }
 
 /// Finds the objects that have lost owners. Takes the owners that still have a blocking dependent out of `unblocked`.
@@ -399,9 +397,9 @@ fn by_owners(
     }
 }
 
-/// Earlier releases collected nothing outside namespaces, and an upgrade must not delete what they kept.
+/// Before the cutover nothing outside namespaces was collected, and an upgrade must not delete what was kept.
 fn is_collected(object: &ObjectState, view: &View) -> bool {
-    let is_new = view.release.had_at(Feature::ClusterOwners, object.born().millis());
+    let is_new = view.cutovers.applies(Cutover::ClusterOwners, object.born().millis());
     let is_immortal =
         object.key().kind().as_str() == NAMESPACE_KIND && kind::IMMORTAL_NAMESPACES.contains(&object.key().name());
     object.key().owner().is_some() || (is_new && !is_immortal)

@@ -4,13 +4,11 @@
 //! 1. A bundle is the byte of `Frame::Bundle`, and then frames, each after its length in two bytes. It holds no other bundle.
 //! 2. Its frames mean what they would one after the other. No frame to a peer changes its place among the others.
 //! 3. Only frames that wait for the same batch share a bundle (invariant 17), and a bundle fits the control lane.
-//! 4. A peer gets bundles only if the cluster and that peer have the feature (invariant 22).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use skein_gossip::NodeId;
-use skein_model::release::Feature;
 
 use super::{Effect, Lane, MAX_CONTROL_BYTES, Node};
 
@@ -59,7 +57,7 @@ pub(super) fn split(bytes: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 /// Joins the frames among the effects from `first` on.
-fn bundle(effects: &mut VecDeque<Effect>, first: usize, can_read: impl Fn(&NodeId) -> bool) {
+fn bundle(effects: &mut VecDeque<Effect>, first: usize) {
     let mut runs: BTreeMap<NodeId, Run> = BTreeMap::new();
     for effect in effects.split_off(first) {
         let Effect::Send { to, bytes, after, .. } = &effect else {
@@ -68,7 +66,7 @@ fn bundle(effects: &mut VecDeque<Effect>, first: usize, can_read: impl Fn(&NodeI
         };
         let size = LENGTH_BYTES + bytes.len();
         let is_kind = bytes.first().is_some_and(|tag| *tag == PUSH || OF_DECISIONS.contains(tag));
-        let may_join = is_kind && can_read(to) && size < MAX_CONTROL_BYTES;
+        let may_join = is_kind && size < MAX_CONTROL_BYTES;
         if runs.get(to).is_some_and(|run| !may_join || run.after != *after || run.bytes + size >= MAX_CONTROL_BYTES) {
             effects.extend(runs.remove(to).map(|run| run.into_effect(*to)));
         }
@@ -95,10 +93,9 @@ impl Node {
                 has_several |= !seen.insert(*to);
             }
         }
-        if !has_several || !self.can_use(Feature::WriteGroups) {
-            return;
+        if has_several {
+            bundle(&mut self.effects, first);
         }
-        bundle(&mut self.effects, first, |peer| self.peers.supports(peer, Feature::WriteGroups));
     }
 }
 
@@ -142,15 +139,16 @@ mod tests {
         let later = [(&stored, Some(7)); 3];
         let all = frames.into_iter().chain(later);
         let mut effects = all.flat_map(|(frame, after)| [A, B].map(|to| send(to, frame, after))).collect();
-        bundle(&mut effects, 0, |peer| *peer == A);
-        assert_eq!(sent_to(&effects, A), [(2, None), (1, None), (1, None), (3, Some(7))]);
-        assert_eq!(sent_to(&effects, B).len(), 7, "it lacks the feature");
+        bundle(&mut effects, 0);
+        for peer in [A, B] {
+            assert_eq!(sent_to(&effects, peer), [(2, None), (1, None), (1, None), (3, Some(7))]);
+        }
     }
 
     #[test]
     fn a_bundle_fits_the_control_lane() {
         let mut effects = (0..5000).map(|_| send(A, &Frame::Stored { token: 1 }, None)).collect();
-        bundle(&mut effects, 0, |peer| *peer == A);
+        bundle(&mut effects, 0);
         assert_eq!(sent_to(&effects, A), [(4095, None), (905, None)]);
     }
 

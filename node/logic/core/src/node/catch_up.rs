@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// Every cluster has namespaces. Without any, matching a peer only means that both are empty.
-    fn knows_objects(&self) -> bool {
+    pub(super) fn knows_objects(&self) -> bool {
         self.store.live(&Kind::new("Namespace")).next().is_some()
     }
 
@@ -102,7 +102,9 @@ impl Node {
             self.publish_status(now);
             // It now takes part in elections.
             self.members_changed(now);
+            self.expire_trash(now, Some(0));
         }
+        self.record_cutovers(now);
         self.ensure_node_object(now);
         self.paths_changed(now);
         self.update_network(now);

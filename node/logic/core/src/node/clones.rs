@@ -1,7 +1,7 @@
 //! Reports a second machine with a member's key, as after cloning a disk image.
 //!
 //! 1. The transport refuses such a machine (see [`skein_gossip::identity`]), and this node remembers that for the status.
-//! 2. Earlier releases accept both machines. Each then mistakes the other's reports for those of an earlier run, and keeps superseding
+//! 2. Two machines that connect to different peers may both be accepted. Each then mistakes the other's reports for those of an earlier run, and keeps superseding
 //!    them. A report under this node's key that it did not write indicates a clone if it is dated after this start, with a margin for
 //!    clock skew.
 //! 3. Either sign keeps coming, so the event is repeated at most once an hour.

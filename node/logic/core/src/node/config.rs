@@ -30,7 +30,7 @@ pub struct NodeConfig {
     pub api_address: String,
     /// The daemon's version.
     pub version: String,
-    /// The release that it supports: [`SUPPORTED_RELEASE`](skein_model::release::SUPPORTED_RELEASE), or less to simulate an earlier one.
+    /// The release that it supports: [`SUPPORTED_RELEASE`](skein_model::release::SUPPORTED_RELEASE), or the previous one in a simulation.
     pub speaks: u32,
     /// Labels that it gives itself.
     pub labels: BTreeMap<String, String>,

@@ -22,7 +22,6 @@ use skein_model::conflicts::repair::{Fields, Repair, Validator, validation_error
 use skein_model::conflicts::saved::{self, SavedVersion, Summary, current_fields};
 use skein_model::objects::home::Home;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
-use skein_model::release::Feature;
 use skein_model::status::Event;
 use skein_retention::{Fate, Item, Reason, SpacePressure, Stay, fate};
 
@@ -88,7 +87,7 @@ impl Node {
     }
 
     fn saves_versions(&self) -> bool {
-        self.can_use(Feature::SavedVersions) && !self.departure.has_left()
+        !self.departure.has_left()
     }
 
     /// Reviews the merges and the deletion requests behind these changes. Its writes go into the same disk batch.

@@ -8,7 +8,7 @@ use skein_gossip::{Instant, NodeId, Now};
 use skein_model::consistency::{ANNOTATION, AccountConsistency, Consistency, LOCAL, MAJORITY, RECORD_KIND};
 use skein_model::objects::account::{self, ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use skein_model::objects::{NAMESPACE_KIND, POD_KIND};
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_model::request::WriteOp;
 use skein_model::slot::WORKLOAD_DEPTH;
 
@@ -18,7 +18,7 @@ use super::Node;
 const OUT_OF_REACH_GRACE: Duration = Duration::from_secs(3);
 /// For how long one that can reach it does so without a quorate leader: the longest time that an election is promised to take.
 const ELECTION_GRACE: Duration = Duration::from_secs(15);
-/// An account that is older than the fourth release by less than this, in milliseconds, was made with its cluster.
+/// An account that is older than its cutover by less than this, in milliseconds, was made with its cluster.
 const FOUNDING_MS: u64 = 1000;
 /// The leaf of a record with the account's uid, so that a later account of that name begins anew.
 const UID_LEAF: &str = "uid";
@@ -66,10 +66,9 @@ impl Node {
         AccountConsistency { consistency, is_refused, record }
     }
 
-    /// An account's consistency, and the write that would make it strict. `None`: there is no such account, or no such feature yet.
+    /// An account's consistency, and the write that would make it strict. `None`: there is no such account.
     fn consistency_of(&self, namespace: &str, name: &str) -> Option<(Consistency, Option<WriteOp>)> {
-        let namespace = self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
-        let namespace = namespace.filter(|_| self.can_use(Feature::StrictAccounts))?;
+        let namespace = self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace))?;
         let child = |kind: &str| {
             self.store.object(&self.store.current_incarnation(&namespace.name_of_child(&Kind::new(kind), name))?)
         };
@@ -86,8 +85,7 @@ impl Node {
         let uid = Scalar::str(&origin.key().uid(&self.config.cluster).to_string());
         let op = match child(RECORD_KIND) {
             Some(record) if record.get(UID_LEAF) == Some(&uid) => {
-                let is_old =
-                    origin.born().millis() + FOUNDING_MS < self.release_since_ms(Feature::StrictAccounts.since());
+                let is_old = !self.cutovers().applies(Cutover::StrictAccounts, origin.born().millis() + FOUNDING_MS);
                 return Some((if is_old { Consistency::StrictWrites } else { Consistency::Strict }, None));
             }
             Some(record) => {

@@ -12,7 +12,7 @@ use skein_model::objects::taint::Taint;
 use skein_model::objects::{DAEMON_SET_KIND, NODE_KIND, REVISION_KIND};
 use skein_model::slot::SLOT_KIND;
 
-use super::{Node, Wait, release};
+use super::{Node, Wait};
 
 impl Node {
     /// Whether that may change which pods of DaemonSets run here.
@@ -23,7 +23,7 @@ impl Node {
         let own = self.me.to_string();
         changes.iter().any(|change| match change {
             StoreChange::Object(key) => match key.kind().as_str() {
-                DAEMON_SET_KIND | REVISION_KIND | NODE_KIND | QUOTA_KIND | release::KIND => true,
+                DAEMON_SET_KIND | REVISION_KIND | NODE_KIND | QUOTA_KIND => true,
                 SLOT_KIND => key.name() == own,
                 _ => false,
             },
@@ -42,14 +42,7 @@ impl Node {
             return;
         }
         let (name, labels, taints) = self.own_traits();
-        let host = Host {
-            id: self.me,
-            name: &name,
-            labels: &labels,
-            taints: &taints,
-            wall_ms: now.wall_ms,
-            features: self.features(),
-        };
+        let host = Host { id: self.me, name: &name, labels: &labels, taints: &taints, wall_ms: now.wall_ms };
         let (mut steps, mut next_ms) = (Vec::new(), None);
         for workload in self.store.live(&kind) {
             let is_busy = self.agent.has_pods_within(workload.key());

@@ -27,7 +27,6 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ClusterId, Envelope, EpochId, Hlc, Keyring, Kind, NameKey, Sealed, WriteId};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::custom;
-use skein_model::release::Feature;
 use skein_model::request::{Durability, RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
 
 use super::spread::batches;
@@ -226,10 +225,6 @@ impl Decisions {
             return;
         }
         if decider != cx.me && !cx.peers.linked.contains(&decider) {
-            return;
-        }
-        // A member that was away during the upgrade could not read the request.
-        if asked.request.durability == Durability::Strict && !cx.quorum().supports(&decider, Feature::StrictAccounts) {
             return;
         }
         let known = cx.heads_by_name(&name);

@@ -17,7 +17,6 @@ use std::time::Duration;
 use rand::seq::SliceRandom;
 use skein_crdt_state::Envelope;
 use skein_gossip::{Instant, NodeId, Now};
-use skein_model::release::Feature;
 
 use super::durability::MAX_SHARED_BYTES;
 use super::rate::Rate;
@@ -68,9 +67,7 @@ impl Deferred {
     pub(super) fn partner(&self, now: Instant, peers: &Peers, bytes: usize) -> Option<NodeId> {
         // This node is among the live ones.
         let is_worthwhile = peers.alive.len() > 2 && bytes <= MAX_SHARED_BYTES && self.rate.is_busy(now);
-        let is_able = |peer: &NodeId| {
-            peers.alive.contains(peer) && peers.linked.contains(peer) && peers.supports(peer, Feature::WriteGroups)
-        };
+        let is_able = |peer: &NodeId| peers.alive.contains(peer) && peers.linked.contains(peer);
         self.quickest().filter(|peer| is_worthwhile && is_able(peer))
     }
 
@@ -120,7 +117,7 @@ impl Backlog {
 
 impl Node {
     pub(super) fn may_defer(&self) -> bool {
-        self.stopping.is_none() && !self.departure.is_retiring() && self.can_use(Feature::WriteGroups)
+        self.stopping.is_none() && !self.departure.is_retiring()
     }
 
     pub(super) fn push_deferred(&mut self) {

@@ -2,7 +2,6 @@
 
 use skein_gossip::Now;
 use skein_model::devices::{self, DEVICES, Device, Listed};
-use skein_model::release::Feature;
 
 use super::Node;
 
@@ -23,7 +22,7 @@ impl Node {
     /// A node without devices reports that too: the leader moves no pod away from one that has not reported.
     pub(super) fn publish_devices(&mut self, now: Now) -> bool {
         let is_member = self.catch_up.done && !self.departure.has_left();
-        if !is_member || !self.agent.has_listed() || !self.features().has(Feature::Devices) {
+        if !is_member || !self.agent.has_listed() {
             return false;
         }
         let Ok(body) = serde_json::to_vec(self.agent.listed_devices()) else { return false };

@@ -46,8 +46,6 @@ pub(crate) struct Outbox {
     pub(super) is_stall_reported: bool,
     /// Set while writes fail.
     refusal: Option<Refusal>,
-    /// Whether this start has marked the disk as format 2.
-    is_marked: bool,
     /// The batch that holds the boot number, if that has changed since the start.
     renumbered_in: Option<u64>,
 }
@@ -75,7 +73,7 @@ impl Outbox {
 
     /// Persists a new boot number with the next batch.
     pub(crate) fn renumber(&mut self, boot: u64) {
-        self.add([meta::boot_row_of_format_2(boot)]);
+        self.add([meta::boot_row(boot)]);
         self.renumbered_in = Some(self.batch + 1);
     }
 
@@ -216,12 +214,8 @@ impl Node {
     /// Drops history where there is too much. A checkpoint and the removal of what it stands for go into one batch.
     fn compact(&mut self) {
         // A run's messages wait for its first batch, so keep that small.
-        if self.store.is_compaction_due() && self.outbox.unnumbered().is_none() && self.writes_format_2() {
+        if self.store.is_compaction_due() && self.outbox.unnumbered().is_none() {
             self.store.compact();
-        }
-        if !self.outbox.is_marked && (self.store.has_format_2() || self.writes_format_2()) {
-            self.outbox.is_marked = true;
-            self.outbox.add([meta::boot_row_of_format_2(self.store.boot())]);
         }
     }
 

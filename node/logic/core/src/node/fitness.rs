@@ -10,7 +10,6 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, Now};
 use skein_model::fitness::{Failure, Fault, Findings, Fitness, MAX_VOLUMES, Part, Processes, REPORT_SECTION, Scarcity};
 use skein_model::objects::priority::{PRIORITY_CLASS_KIND, PriorityClasses};
-use skein_model::release::Feature;
 
 use super::{Node, Wait};
 
@@ -96,7 +95,7 @@ impl Node {
     }
 
     fn reports_fitness(&self) -> bool {
-        self.can_use(Feature::Fitness) && !injected::is(Bug::UnfitNodeIsSilent)
+        !injected::is(Bug::UnfitNodeIsSilent)
     }
 
     /// The findings that count now. Sets the timer for the next that will.

@@ -33,7 +33,7 @@ impl Node {
             _ => None,
         };
         let families: BTreeMap<_, _> = changes.iter().filter_map(family).collect();
-        if families.is_empty() || !self.writes_format_2() {
+        if families.is_empty() {
             return;
         }
         let mut members = self.store.members().active().iter();
@@ -47,7 +47,7 @@ impl Node {
 
     /// Drops the retracted reports of this node's past pods, if there are enough.
     pub(super) fn fold_retractions(&mut self, now: Now) {
-        if self.outbox.refusal().is_some() || self.departure.leave_request().is_some() || !self.writes_format_2() {
+        if self.outbox.refusal().is_some() || self.departure.leave_request().is_some() {
             return;
         }
         let reports = self.store.fold_retractions(now);

@@ -1,4 +1,4 @@
-//! The frames that peers send each other. New ones are added at the end: earlier releases read them by their position.
+//! The frames that peers send each other. New ones are added at the end: peers read them by their position.
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use skein_crdt_state::{Hlc, Kind};
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND, Unchanged, is_served};
 
@@ -26,21 +26,21 @@ impl Node {
         dated
     }
 
-    /// The Ingresses that were last written before all nodes had one of today's rules.
+    /// The Ingresses that were last written before the cutover of a rule.
     #[must_use]
     pub fn unchanged_ingresses(&self) -> Unchanged {
         Unchanged {
-            since_annotations: self.written_before(Feature::IngressAnnotations, INGRESS_KIND),
-            since_https_ports: self.written_before(Feature::HttpsBackendPorts, INGRESS_KIND),
+            since_annotations: self.written_before(Cutover::IngressAnnotations, INGRESS_KIND),
+            since_https_ports: self.written_before(Cutover::HttpsBackendPorts, INGRESS_KIND),
         }
     }
 
-    pub(super) fn written_before(&self, feature: Feature, kind: &str) -> BTreeSet<NameIn> {
+    pub(super) fn written_before(&self, rule: Cutover, kind: &str) -> BTreeSet<NameIn> {
         let kind = Kind::new(kind);
-        let since_ms = self.feature_since_ms(feature);
+        let cutovers = self.cutovers();
         let unchanged = self.projection().list(&kind, None).filter_map(|(object, shown)| {
             let written = self.store().object(shown.key.as_ref()?)?.newest();
-            (written.millis() < since_ms).then(|| (object.namespace.clone(), object.name.clone()))
+            (!cutovers.applies(rule, written.millis())).then(|| (object.namespace.clone(), object.name.clone()))
         });
         unchanged.collect()
     }

@@ -67,6 +67,8 @@ pub enum Input {
     Unwelcome(NodeId),
     /// The transport has refused a second machine with this member's identity, at this address if that is known.
     CloneRefused(NodeId, Option<std::net::IpAddr>),
+    /// The transport has refused a member whose daemon is too old. It has this version.
+    PeerOutdated(NodeId, String),
     /// An unknown peer presents proof of its membership.
     Introduced {
         /// Identifies the reply.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use skein_control::controllers::{
     ControllerState, Plan, Step, autoscale, nodes_to_measure, rebalance, reconcile, roll_back,
 };
-use skein_control::view::{Component, Release, View};
+use skein_control::view::{Component, View};
 use skein_crdt_state::{Envelope, Kind, ObjectKey};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::objects::autoscaler::{AUTOSCALER_KIND, AUTOSCALING};
@@ -50,7 +50,7 @@ impl Node {
             reachability: self.reachability().clone(),
             seen_24h: members.active().iter().copied().filter(expected).collect(),
             quorate: self.leadership().quorate,
-            release: Release::new(self.release(), |release| self.release_since_ms(release)),
+            cutovers: self.cutovers(),
         }
     }
 
@@ -162,7 +162,6 @@ impl Node {
         let mut envelopes: Vec<Arc<Envelope>> = Vec::new();
         let mut unschedulable = BTreeMap::new();
         let mut placed = Vec::new();
-        let mut waited = Vec::new();
         for step in plan.items.into_iter().take(MAX_STEPS) {
             let message = "controller\tsystem:leader";
             match step {
@@ -174,7 +173,6 @@ impl Node {
                 Step::Create { .. } => {}
                 Step::Edit { key, edits } => {
                     let key = super::folding::above_future_floor(&self.store, now, key);
-                    waited.extend(self.waiting_pod_with_metadata(&key).map(|uid| (key.clone(), uid)));
                     envelopes.extend(self.edit_own(now, &key, &edits, message));
                     placed.push((key, edits));
                 }
@@ -190,9 +188,6 @@ impl Node {
         }
         for batch in batches(envelopes) {
             self.push(&batch);
-        }
-        for (slot, uid) in waited {
-            self.keep_metadata(now, &slot, &uid);
         }
         for (key, edits) in placed {
             if edits.iter().any(|edit| &*edit.path == PLACEMENT_LEAF) {

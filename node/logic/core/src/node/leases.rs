@@ -7,18 +7,16 @@ use skein_gossip::{NodeId, Now};
 use skein_model::lease::restart::Record;
 use skein_model::lease::{Grantor, Request, TAKEOVER};
 use skein_model::objects::partition::PartitionPolicy;
-use skein_model::release::Feature;
 
 use super::{Frame, Node};
 
 impl Node {
     /// Sends this node's request to the leader. Without one it is lost, and the next follows.
     pub(super) fn request_leases(&mut self, now: Now, request: Request) {
-        match self
-            .leadership()
-            .leader
-            .filter(|_| self.features().has(Feature::QuorumPolicy) && !self.departure.has_left())
-        {
+        if self.departure.has_left() {
+            return;
+        }
+        match self.leadership().leader {
             Some(leader) if leader == self.me => self.leases_requested(now, leader, &request),
             Some(leader) => self.send(leader, &Frame::LeaseRequest(request), None),
             None => {}
@@ -85,9 +83,6 @@ impl Node {
     }
 
     fn describe_voters(&self) -> String {
-        if !self.features().has(Feature::QuorumPolicy) {
-            return "Under the policy `quorum` nothing starts until all machines are upgraded.".to_owned();
-        }
         let name = |id: &NodeId| self.store.members().get(id).map_or_else(|| id.short(), |member| member.name.clone());
         let voters = &self.election.record().voters;
         if self.election.is_searching() {

@@ -23,9 +23,8 @@ const STEPS: &[u8] = b"steps";
 const SEEN: &[u8] = b"seen/";
 /// Boot numbers per millisecond.
 const BOOTS_PER_MS: u64 = 1000;
-/// The boot number's suffix on a disk of format 2. The first release refuses to start on such a row; without it, it would quarantine all
-/// compacted objects.
-const FORMAT_2: u8 = 2;
+/// The boot number's suffix. A program refuses a disk whose format it does not know. Format 1 has no suffix, and is a subset of this one.
+const STORE_FORMAT: u8 = 2;
 /// How long a row's check is, in bytes.
 const CHECK_BYTES: usize = 8;
 
@@ -74,7 +73,7 @@ impl Meta {
     pub(super) fn next_boot(&self, now: Now, chance: u64) -> Result<u64, StartError> {
         let by_clock = now.wall_ms.saturating_mul(BOOTS_PER_MS).saturating_add(chance % BOOTS_PER_MS);
         let Some(bytes) = self.rows.get(BOOT) else { return Ok(by_clock) };
-        let Some((boot, [] | [FORMAT_2])) = bytes.split_first_chunk() else {
+        let Some((boot, [] | [STORE_FORMAT])) = bytes.split_first_chunk() else {
             return Err(StartError::Unreadable("boot".into()));
         };
         Ok((u64::from_be_bytes(*boot) + 1 + chance % BOOTS_PER_MS).max(by_clock))
@@ -140,19 +139,7 @@ pub(super) fn vote_row(vote: &VoteRecord) -> Record {
 
 /// The row that holds the boot number.
 pub(super) fn boot_row(boot: u64) -> Record {
-    row(BOOT, boot.to_be_bytes().to_vec())
-}
-
-/// The same on a disk of format 2.
-pub(super) fn boot_row_of_format_2(boot: u64) -> Record {
-    row(BOOT, [&boot.to_be_bytes()[..], &[FORMAT_2]].concat())
-}
-
-/// Whether a record marks the disk as format 2, which the first release refuses to open.
-#[must_use]
-pub fn is_format_2_row(record: &Record) -> bool {
-    let is_marked = |value| opened(BOOT, value).is_some_and(|boot| boot.get(size_of::<u64>()) == Some(&FORMAT_2));
-    record.table == META && *record.key == *BOOT && record.value.as_deref().is_some_and(is_marked)
+    row(BOOT, [&boot.to_be_bytes()[..], &[STORE_FORMAT]].concat())
 }
 
 /// The row that records which cluster the disk belongs to.
@@ -166,12 +153,12 @@ pub fn read_vote(value: &[u8]) -> Option<VoteRecord> {
     VoteRecord::decode(opened(VOTE, value)?).ok()
 }
 
-/// The row that holds the running time. Earlier versions leave it alone.
+/// The row that holds the running time.
 pub(super) fn running_row(running_ms: u64) -> Record {
     row(RUNNING, running_ms.to_be_bytes().to_vec())
 }
 
-/// The row that holds this disk's steps. Earlier versions leave it alone.
+/// The row that holds this disk's steps.
 pub(super) fn steps_row(steps: &Steps) -> Record {
     row(STEPS, postcard::to_stdvec(steps).unwrap_or_default())
 }

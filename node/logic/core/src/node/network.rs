@@ -19,7 +19,6 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::custom::is_custom;
 use skein_model::objects::NODE_KIND;
-use skein_model::release::Feature;
 use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
 use skein_model::runtime::network::PodNetwork;
@@ -189,9 +188,9 @@ impl Node {
         for change in changes {
             match change {
                 StoreChange::Object(key) if key.kind().as_str() == SERVICE_KIND => self.note_service(key),
-                // This includes the Release object.
+                // The Release object has the cutovers.
                 StoreChange::Object(key) => {
-                    let kinds = [NODE_KIND, RANGE_KIND, super::release::KIND, INGRESS_KIND, CLASS_KIND];
+                    let kinds = [NODE_KIND, RANGE_KIND, skein_model::release::record::KIND, INGRESS_KIND, CLASS_KIND];
                     is_concerned |= kinds.contains(&key.kind().as_str()) || lan::is_settings(key);
                     if home_names::is_config_map(key) {
                         (self.network.is_home_stale, is_concerned) = (true, true);
@@ -297,11 +296,7 @@ impl Node {
         named.filter(is_own).or_else(all)
     }
 
-    /// Reports network status, once all members support it.
     fn publish_network(&mut self, now: Now, subnet: Option<&Ipv4Net>) {
-        if !self.can_use(Feature::PodNetwork) {
-            return;
-        }
         let reported = match &self.network.host {
             None => NetworkStatus { lacks: self.network.lacks.clone(), ..NetworkStatus::default() },
             Some(host) => NetworkStatus {

@@ -6,7 +6,6 @@ use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_gossip::{NodeId, Now};
 use skein_model::lease::LeaseName;
 use skein_model::objects::POD_KIND;
-use skein_model::release::Feature;
 use skein_model::slot;
 use skein_model::status::{ARCHITECTURES, Bid, CHECKUP, Event, IMAGES, MAX_EVENTS, NodeStatus, STORAGE};
 use skein_values::time::human_duration;
@@ -20,7 +19,7 @@ impl Node {
         self.publish(now, "node", &body);
     }
 
-    /// Reports this node's ephemeral storage. `false`: it is too early, as while not all members understand that.
+    /// Reports this node's ephemeral storage. `false`: it is too early.
     pub fn report_storage(&mut self, now: Now, bytes: u64) -> bool {
         self.report_for_daemon(now, STORAGE, &postcard::to_stdvec(&bytes).unwrap_or_default())
     }
@@ -32,14 +31,11 @@ impl Node {
 
     /// Reports this node's images, see [`IMAGES`] and [`ARCHITECTURES`]. `false`: it is too early.
     pub fn report_images(&mut self, now: Now, images: &[u8], architectures: &[u8]) -> bool {
-        self.features().has(Feature::SharedImages)
-            && self.report_for_daemon(now, IMAGES, images)
-            && self.report_for_daemon(now, ARCHITECTURES, architectures)
+        self.report_for_daemon(now, IMAGES, images) && self.report_for_daemon(now, ARCHITECTURES, architectures)
     }
 
     fn report_for_daemon(&mut self, now: Now, section: &str, body: &[u8]) -> bool {
-        let may_publish =
-            self.catch_up.done && !self.departure.has_left() && self.features().has(Feature::DaemonReports);
+        let may_publish = self.catch_up.done && !self.departure.has_left();
         if may_publish {
             self.publish(now, section, body);
             self.settle(now);
@@ -144,10 +140,7 @@ impl Node {
         let report = self.store.report(&node, "node").filter(|_| self.store.members().is_active(&node));
         let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
         if let Some(status) = &status {
-            self.peers.features.insert(node, skein_model::release::Features::of(status.speaks));
             self.check_release_of(now, node, status);
-        } else {
-            self.peers.features.remove(&node);
         }
         self.note_member(now, node, status.as_ref());
         let bids = status.map(|status| status.bids).unwrap_or_default();

@@ -9,7 +9,6 @@ use skein_gossip::injected::{self, Bug};
 use skein_gossip::membership::DIALS_PER_TICK;
 use skein_gossip::{NodeId, Now};
 use skein_model::paths::{self, FarLink, Link, MAX_REPORTED, PATHS, Paths, Route, TunnelPath};
-use skein_model::release::{Feature, Features};
 
 use super::{Effect, Node, Wait};
 
@@ -34,7 +33,7 @@ pub(crate) struct KnownPaths {
 }
 
 impl Node {
-    /// What is measured of the link to a peer. `None`: it is down, is not measured yet, or leads to an earlier release.
+    /// What is measured of the link to a peer. `None`: it is down, or is not measured yet.
     #[must_use]
     pub fn link(&self, peer: &NodeId) -> Option<&Link> {
         self.paths.links.get(peer)
@@ -156,9 +155,7 @@ impl Node {
 
     /// Reports the far links, and updates what depends on links or on the members' reports.
     pub(super) fn report_paths(&mut self, now: Now) {
-        let is_understood =
-            Features::of(self.config.speaks).has(Feature::SitePaths) && self.features().has(Feature::DaemonReports);
-        if !is_understood || self.departure.has_left() {
+        if self.departure.has_left() {
             return;
         }
         let reported = |(peer, link): (&NodeId, &Link)| {

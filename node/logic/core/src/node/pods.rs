@@ -17,7 +17,7 @@ use skein_model::objects::pod::{EphemeralContainer, PodSpecError, PodTemplateSpe
 use skein_model::objects::source::{SourceData, SourceKind, SourceName, Sources};
 use skein_model::objects::volume_claim::VOLUME_KIND;
 use skein_model::objects::{DAEMON_SET_KIND, NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME, admitted};
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_model::request::grace::{self, SOONER_KIND};
 use skein_model::slot::{self, SLOT_KIND, Value, WORKLOAD_DEPTH, attempts, own, pod_uid};
 use skein_model::status::{Phase, PodStatus};
@@ -285,7 +285,7 @@ impl Node {
     /// Whether a slot's workload has the policy `quorum` only because of a replicated claim, which then decides about leases.
     fn is_quorum_implied(&self, slot: &ObjectKey) -> bool {
         let workload = slot.outermost(WORKLOAD_DEPTH).and_then(|key| self.store.object(&key));
-        self.can_use(Feature::ReplicaFencing) && workload.is_some_and(|workload| partition::is_quorum_implied(workload))
+        workload.is_some_and(|workload| partition::is_quorum_implied(workload))
     }
 
     /// The pods of a slot that have readiness gates and pass them. `uids`: those that are placed or kept by a bid.
@@ -434,7 +434,8 @@ impl Node {
         let mut metadata =
             serde_json::Map::from_iter([("labels".into(), json!(labels)), ("annotations".into(), json!(annotations))]);
         let uid = pod_uid(&self.config.cluster, slot.key(), &write);
-        own::overlay(&self.store, slot, (&uid, self.predates(Feature::PodMetadata, placed_ms)), &mut metadata);
+        let is_old = !self.cutovers().applies(Cutover::PodMetadata, placed_ms);
+        own::overlay(&self.store, slot, (&uid, is_old), &mut metadata);
         let [labels, annotations] = own::MAPS.map(|field| text_map(metadata.get(field)));
         Arc::new(Arc::unwrap_or_clone(template).with(labels, annotations))
     }

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use skein_crdt_state::Scalar;
 use skein_gossip::NodeId;
 use skein_model::paths::{Link, Route};
-use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 use skein_netplan::public::{LABEL_LEAF, Offer, is_global};
 
@@ -27,7 +26,7 @@ impl Node {
         self.store.object(&self.own_node_object()?)?.get(LABEL_LEAF).and_then(Scalar::as_str)
     }
 
-    /// Says that this node joined its cluster with an earlier release. Call it right after the start.
+    /// Says that this node joined its cluster before nodes were guarded. Call it right after the start.
     pub fn set_joined_earlier(&mut self) {
         self.joined_earlier = true;
     }
@@ -36,19 +35,10 @@ impl Node {
     fn has_other_sites(&self) -> bool {
         let is_far =
             |peer: &NodeId| self.link(peer).is_some_and(|link| link.is_translated || link.route != Route::Direct);
-        // Until all members are upgraded there are no sites, and links to the others are not measured.
-        let is_in_a_lan = |member: &NodeId| {
-            let status = self.store.report(member, "node").and_then(|report| postcard::from_bytes(&report.body).ok());
-            *member != self.me && status.is_none_or(|status| !has_global_address(&status))
-        };
         // A slow link without NAT makes a site only after ten seconds.
         let mut links = self.peers.linked.iter().filter_map(|peer| self.link(peer)).peekable();
         let has_no_neighbour = links.peek().is_some() && !links.any(Link::is_near);
-        let is_early = !self.features().has(Feature::PublicGuard) && !self.joined_earlier;
-        self.sites.are_several()
-            || has_no_neighbour
-            || self.peers.linked.iter().any(is_far)
-            || (is_early && self.store.members().active().iter().any(is_in_a_lan))
+        self.sites.are_several() || has_no_neighbour || self.peers.linked.iter().any(is_far)
     }
 }
 

@@ -54,14 +54,6 @@ impl Node {
         own.map(|object| Stored::of(&self.store, object)).collect()
     }
 
-    /// The names of the members that run an earlier release than this node.
-    #[must_use]
-    pub fn outdated_members(&self) -> Vec<String> {
-        let outdated =
-            self.store.members().active().iter().filter(|node| self.understood_by(node) < self.config.speaks);
-        outdated.map(|node| self.projection.node_name(node).to_string()).collect()
-    }
-
     /// How objects become leaves.
     #[must_use]
     pub fn layout(&self) -> &Layout {

@@ -6,8 +6,6 @@ use sha2::{Digest, Sha256};
 use skein_crdt_state::{NameKey, ObjectKey, Store};
 use skein_election::Election;
 use skein_gossip::NodeId;
-use skein_model::custom;
-use skein_model::release::{Feature, Features};
 use skein_model::status::NodeStatus;
 
 use super::Peers;
@@ -24,8 +22,7 @@ pub(super) struct Quorum<'a> {
 impl Quorum<'_> {
     /// Those of [`Quorum::candidates`] that take writes.
     pub(super) fn coordinators(self, name: &NameKey) -> impl Iterator<Item = NodeId> {
-        let needed = custom::is_custom(name.kind()).then_some(Feature::CustomKinds);
-        self.candidates(name).into_iter().filter(move |node| self.takes_writes(node, needed))
+        self.candidates(name).into_iter().filter(move |node| self.takes_writes(node))
     }
 
     /// The live members other than observers, in the rendezvous order of a name. Nodes with the same view compute the same order.
@@ -47,18 +44,12 @@ impl Quorum<'_> {
         order
     }
 
-    /// False if the node reports a disk error, or lacks the feature.
-    pub(super) fn takes_writes(self, node: &NodeId, needed: Option<Feature>) -> bool {
+    /// False if the node reports a disk error.
+    pub(super) fn takes_writes(self, node: &NodeId) -> bool {
         let report = self.store.report(node, "node");
-        report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok()).is_none_or(|status| {
-            status.disk.is_empty() && needed.is_none_or(|feature| Features::of(status.speaks).has(feature))
-        })
-    }
-
-    /// Whether a node reports that it supports a feature.
-    pub(super) fn supports(self, node: &NodeId, feature: Feature) -> bool {
-        let status = || postcard::from_bytes::<NodeStatus>(&self.store.report(node, "node")?.body).ok();
-        *node == self.me || status().is_some_and(|status| Features::of(status.speaks).has(feature))
+        report
+            .and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok())
+            .is_none_or(|status| status.disk.is_empty())
     }
 
     /// Whether these voters and this node are a majority. A node that may have forgotten what it knew of the object does not count.

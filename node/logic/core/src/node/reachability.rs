@@ -17,7 +17,6 @@ use skein_model::paths::{Route, TunnelPath};
 use skein_model::reachability::{
     ClosedPorts, DaemonLink, Duplicate, MAX_PEERS, Pair, Quality, REPORT_SECTION, Reachability, Report,
 };
-use skein_model::release::Feature;
 
 use super::{Effect, Node};
 
@@ -96,7 +95,7 @@ impl Node {
     /// Whether a peer is at this node's site, and so gets a detour where its link fails.
     #[must_use]
     pub fn shares_site(&self, peer: &NodeId) -> bool {
-        !self.sites.are_apart(&self.me, peer) && self.can_use(Feature::Detours)
+        !self.sites.are_apart(&self.me, peer)
     }
 
     /// Whether a peer answers through others, and not over its link.
@@ -158,9 +157,6 @@ impl Node {
             return;
         }
         self.links.last_round = now.mono;
-        if !self.can_use(Feature::Detours) {
-            return;
-        }
         let is_silent = |peer: &NodeId| {
             let is_late = || self.peers.heard.get(peer).is_none_or(|at| *at + PROBE_AFTER <= now.mono);
             !self.peers.linked.contains(peer) || (is_leader && is_late())
@@ -174,7 +170,7 @@ impl Node {
     }
 
     pub(super) fn report_reachability(&mut self, now: Now) {
-        if !self.can_use(Feature::Detours) || self.departure.has_left() {
+        if self.departure.has_left() {
             return;
         }
         let Links { vouched, tunnels, detours, silent_since, .. } = &self.links;

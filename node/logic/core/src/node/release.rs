@@ -1,71 +1,72 @@
-//! Version negotiation for rolling upgrades (invariant 22).
+//! Switches the cluster to a new release once all members run it (invariant 22), and reports members that are too old.
 //!
-//! 1. Each node reports the release that it supports, and a quorate leader records the lowest as the *agreed* release. A member whose
-//!    report is unknown counts as the first release.
-//! 2. A new frame or state format is used only once its release is agreed, since older nodes cannot read it. Until then any node can be
-//!    downgraded.
-//! 3. The agreed release never falls, and of concurrent values the highest counts: data in the new format may exist already.
-//! 4. A member that has not been seen for seven days is not waited for, or one dead machine would block the upgrade for good. If it returns
-//!    with an older release, the leader reports that in an event.
-//! 5. A member that was not seen since this node started counts as seen at that start, because it may have been just before.
-//! 6. The time at which a release was agreed tells old objects from new ones, so later releases must not move it.
+//! 1. Each node reports its release. Once all members have the new one, a quorate leader records the switch. Until then no node uses a
+//!    [feature](skein_model::release::Feature) of the new release, and any node can be downgraded.
+//! 2. A member that has not been seen for seven days is not waited for, or one dead machine would block the switch for good. If it returns
+//!    with the previous release, the leader reports that in an event.
+//! 3. A member that was not seen since this node started counts as seen at that start, because it may have been just before.
+//! 4. The switch to the previous release needs no leader and no majority: the transport refuses every older daemon, so this node uses all
+//!    that the previous release has. A node that finds an older record raises it, as soon as it has compared its state with a peer's.
 
-use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar, Store};
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_crdt_state::{Kind, NameKey, ObjectKey};
 use skein_gossip::{NodeId, Now};
-use skein_model::release::{Feature, Features};
+use skein_model::objects::NODE_KIND;
+use skein_model::release::record::{self, ReleaseRecord};
+use skein_model::release::{Cutover, Cutovers, Features, PREVIOUS_RELEASE};
 use skein_model::state_limit::{StateSize, default_limit};
 use skein_model::status::{Event, NodeStatus};
 
-use super::Node;
+use super::{Effect, Node};
 
-/// The first release, which reports no number.
-const FIRST: u32 = 1;
-/// The kind and name of the singleton that holds the agreed release.
-pub(super) const KIND: &str = "Release.skein.dev";
-const NAME: &str = "cluster";
-const LEAF: &str = "spec.speaks";
-/// How many bytes the state held when it got its limit.
-const STATE_BYTES_LEAF: &str = "spec.stateBytes";
-/// How long the others wait for a member that does not come back, in milliseconds. It is told to upgrade if it does.
+/// How long the others wait for a member that does not come back, in milliseconds.
 const WAITS_MS: u64 = 7 * 24 * 3600 * 1000;
 
+/// The members that need an upgrade.
+#[derive(Debug, Default)]
+pub(super) struct OutdatedPeers {
+    /// Those that this node, as the leader, has reported for being behind the cluster (rule 2).
+    reported: BTreeSet<NodeId>,
+    /// Those that the transport has refused since their last link, with their versions.
+    refused: BTreeMap<NodeId, String>,
+}
+
+impl OutdatedPeers {
+    pub(super) fn link_up(&mut self, peer: &NodeId) {
+        self.refused.remove(peer);
+    }
+}
+
 impl Node {
-    /// The agreed release, as known here.
+    /// The release that the cluster has switched to, as known here.
     #[must_use]
     pub fn release(&self) -> u32 {
-        agreed(&self.store)
+        ReleaseRecord::read(&self.store).release()
     }
 
-    /// The features of the agreed release.
+    /// The features that both the cluster and this node have.
     #[must_use]
     pub fn features(&self) -> Features {
-        Features::of(self.release())
+        Features::of(self.release().min(self.config.speaks))
     }
 
-    /// Whether the cluster lacked a feature at a time in Unix milliseconds, or still does.
+    /// When the rules that spare older objects began to apply.
     #[must_use]
-    pub fn predates(&self, feature: Feature, ms: u64) -> bool {
-        predates(&self.store, feature, ms)
+    pub fn cutovers(&self) -> Cutovers {
+        Cutovers::read(&self.store)
     }
 
-    /// Since when the cluster has a feature, in Unix milliseconds; `u64::MAX` while it lacks it.
-    pub(super) fn feature_since_ms(&self, feature: Feature) -> u64 {
-        agreed_since_ms(&self.store, feature).unwrap_or(u64::MAX)
-    }
-
-    /// Whether both the cluster and this node have a feature. A node that was away during an upgrade may lack it.
-    pub(super) fn can_use(&self, feature: Feature) -> bool {
-        can_use(self.config.speaks, &self.store, feature)
+    /// Whether a set of pods is so old that it keeps using the images that its nodes' engines have.
+    #[must_use]
+    pub fn predates_shared_images(&self, set: &ObjectKey) -> bool {
+        self.store.object(set).is_some_and(|set| !self.cutovers().applies(Cutover::SharedImages, set.born().millis()))
     }
 
     /// The state's size and its limit here. `None`: it has no limit yet.
     #[must_use]
     pub fn state_size(&self) -> Option<StateSize> {
-        let by_default = || {
-            let object = self.store.object(&self.store.current_incarnation(&name())?)?;
-            let at_upgrade = object.get(STATE_BYTES_LEAF).and_then(Scalar::as_int).unwrap_or(0);
-            self.features().has(Feature::StateLimit).then(|| default_limit(at_upgrade.unsigned_abs()))
-        };
+        let by_default = || ReleaseRecord::read(&self.store).state_bytes_at_limit().map(default_limit);
         Some(StateSize { used: self.store.field_bytes() as u64, limit: self.config.state_limit.or_else(by_default)? })
     }
 
@@ -77,140 +78,100 @@ impl Node {
             && self.state_size().is_some_and(StateSize::is_full)
     }
 
-    /// When a release was agreed, in Unix milliseconds. It means nothing before that.
-    pub(super) fn release_since_ms(&self, release: u32) -> u64 {
-        since_ms(&self.store, release)
+    /// The members whose daemons were too old when they last connected, each with its version.
+    pub fn outdated_peers(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        let members = self.outdated.refused.iter().filter(|(peer, _)| self.store.members().is_active(peer));
+        members.map(|(peer, version)| (*peer, version.as_str()))
     }
 
-    /// Whether all members understand checkpoints, floors and batches.
-    pub(super) fn writes_format_2(&self) -> bool {
-        self.can_use(Feature::Compaction)
-    }
-
-    /// The edit that starts a new cluster at its founder's release.
-    pub(super) fn first_release(&self) -> (ObjectKey, [Edit; 1]) {
-        (name().with_incarnation(1), [edit(self.config.speaks)])
-    }
-
-    /// On the leader: records the release that all members now support.
+    /// On the leader: switches to this node's release if all members run it (rule 1).
     pub(super) fn agree_on_release(&mut self, now: Now) {
-        let agreed = self.release();
-        if !self.leadership().quorate || agreed >= self.config.speaks {
+        let release = self.config.speaks;
+        if !self.leadership().quorate || self.release() >= release {
             return;
         }
-        let members = self.store.members().active().iter().filter(|node| self.is_waited_for(now, node));
-        let least = members.map(|node| self.understood_by(node)).fold(self.config.speaks, u32::min);
-        if least > agreed {
-            self.raise_release(now, least);
+        let mut members = self.store.members().active().iter().filter(|node| self.is_waited_for(now, node));
+        if members.all(|node| *node == self.me || self.reported_release(node) >= Some(release)) {
+            self.switch_to(now, release);
         }
     }
 
-    /// Overwrites the agreed release, and so notes when the earlier ones were agreed.
-    fn raise_release(&mut self, now: Now, to: u32) {
-        let note =
-            |release: u32| Edit::set(&since_leaf(release), Scalar::Int(self.release_since_ms(release).cast_signed()));
-        let mut edits: Vec<Edit> = (FIRST + 1..=self.release()).map(note).chain([edit(to)]).collect();
-        if !self.features().has(Feature::StateLimit) && Features::of(to).has(Feature::StateLimit) {
-            edits.push(Edit::set(STATE_BYTES_LEAF, Scalar::Int((self.store.field_bytes() as u64).cast_signed())));
+    /// Records the switch to the previous release and the times of all cutovers, where the record lacks them (rule 4).
+    pub(super) fn record_cutovers(&mut self, now: Now) {
+        self.switch_to(now, PREVIOUS_RELEASE);
+    }
+
+    fn switch_to(&mut self, now: Now, release: u32) {
+        // A node that has yet to receive the record would take its cluster for an old one.
+        if !self.catch_up.done || !self.knows_objects() || self.departure.has_left() {
+            return;
         }
-        let key = self.store.next_incarnation(&name());
+        let edits = ReleaseRecord::read(&self.store).switch_edits(release, now.wall_ms);
+        if edits.is_empty() {
+            return;
+        }
+        tracing::debug!(
+            from = self.release(),
+            to = release,
+            reason = "no member runs an older one",
+            "recording the release"
+        );
+        let key = self.store.next_incarnation(&record::name());
         let envelopes = self.edit_own(now, &key, &edits, "controller\tsystem:leader");
         self.push(&envelopes);
     }
 
-    /// Whether a member was seen lately. One that was not seen since this node started may have been, just before.
+    /// Whether a member was seen lately (rules 2 and 3).
     pub(super) fn is_waited_for(&self, now: Now, node: &NodeId) -> bool {
         let seen = self.peers.seen_ms.get(node).copied().unwrap_or(self.status.started_at_ms);
         self.peers.alive.contains(node) || now.wall_ms.saturating_sub(seen) < WAITS_MS
     }
 
-    pub(super) fn understood_by(&self, node: &NodeId) -> u32 {
-        if *node == self.me {
-            return self.config.speaks;
-        }
-        let report = self.store.report(node, "node");
-        let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
-        status.map_or(0, |status| status.speaks).max(FIRST)
+    fn reported_release(&self, node: &NodeId) -> Option<u32> {
+        let status: NodeStatus = postcard::from_bytes(&self.store.report(node, "node")?.body).ok()?;
+        Some(status.speaks)
     }
 
-    /// Reports a node that must be upgraded to the agreed release.
+    /// On the leader: reports a member that is behind the cluster's release (rule 2).
     pub(super) fn check_release_of(&mut self, now: Now, node: NodeId, status: &NodeStatus) {
-        let is_behind = status.speaks.max(FIRST) < self.release();
-        if !is_behind {
-            self.outdated.remove(&node);
-        } else if self.leadership().mine && self.outdated.insert(node) {
-            let object = NameKey::root(&Kind::new("Node"), &status.name);
-            let uid = self.store.next_incarnation(&object).uid(&self.config.cluster).to_string();
-            self.event(Event {
-                kind: "Node".into(),
-                namespace: String::new(),
-                name: status.name.clone(),
-                uid,
-                warning: true,
-                reason: "Outdated".into(),
-                message: format!(
-                    "{} runs an earlier release of skein than the cluster has agreed on; upgrade it",
-                    status.name
-                ),
-                source: "node-controller".into(),
-                first_ms: now.wall_ms,
-                last_ms: now.wall_ms,
-                count: 1,
-            });
+        if status.speaks >= self.release() {
+            self.outdated.reported.remove(&node);
+        } else if self.leadership().mine && self.outdated.reported.insert(node) {
+            let message =
+                format!("{} runs an earlier release of skein than the cluster has agreed on; upgrade it", status.name);
+            self.outdated_event(now, &status.name, message);
         }
     }
-}
 
-/// Since when the cluster has a feature, in Unix milliseconds, if it does.
-pub(crate) fn agreed_since_ms(store: &Store, feature: Feature) -> Option<u64> {
-    Features::of(agreed(store)).has(feature).then(|| since_ms(store, feature.since()))
-}
+    /// The transport has refused a member for its version. That repeats whenever the member connects.
+    pub(super) fn peer_outdated(&mut self, now: Now, peer: NodeId, version: String) {
+        let Some(name) = self.store.members().get(&peer).map(|member| member.name.clone()) else { return };
+        let message = format!(
+            "{name} runs skein {version}, and is refused because this node works only beside 0.{PREVIOUS_RELEASE} or later; upgrade \
+             skein on {name} and restart its daemon"
+        );
+        if self.outdated.refused.insert(peer, version).is_none() {
+            self.outdated_event(now, &name, message.clone());
+            self.effects.push_back(Effect::Notice(message));
+        }
+    }
 
-fn since_ms(store: &Store, release: u32) -> u64 {
-    let object = store.current_incarnation(&name()).and_then(|key| store.object(&key));
-    let Some(object) = object else { return 0 };
-    let noted = object.get(&since_leaf(release)).and_then(Scalar::as_int).map(i64::cast_unsigned);
-    noted.or_else(|| object.leaf(LEAF).map(|leaf| leaf.stamp.millis())).unwrap_or(0)
-}
-
-/// The release that all members support, according to this store.
-fn agreed(store: &Store) -> u32 {
-    let object = store.current_incarnation(&name()).and_then(|key| store.object(&key).cloned());
-    let Some(leaf) = object.as_ref().and_then(|object| object.leaf(LEAF)) else { return FIRST };
-    let values = std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value));
-    // Of concurrent values the highest counts: support for a release is never withdrawn.
-    values.filter_map(Scalar::as_int).filter_map(|value| u32::try_from(value).ok()).fold(FIRST, u32::max)
-}
-
-/// See [`Node::predates`].
-pub(crate) fn predates(store: &Store, feature: Feature, ms: u64) -> bool {
-    agreed_since_ms(store, feature).is_none_or(|since_ms| ms < since_ms)
-}
-
-/// Whether a decision on a Lease replaces all earlier ones, on a node that supports release `speaks`.
-pub(super) fn writes_snapshots(speaks: u32, store: &Store) -> bool {
-    can_use(speaks, store, Feature::LeaseSnapshots)
-}
-
-/// Whether deleted objects are kept. Earlier releases would take the trash's rows for damaged ones.
-pub(super) fn has_trash(speaks: u32, store: &Store) -> bool {
-    can_use(speaks, store, Feature::Trash)
-}
-
-fn can_use(speaks: u32, store: &Store, feature: Feature) -> bool {
-    Features::of(speaks.min(agreed(store))).has(feature)
-}
-
-fn name() -> NameKey {
-    NameKey::root(&Kind::new(KIND), NAME)
-}
-
-fn since_leaf(release: u32) -> String {
-    format!("spec.since{release}")
-}
-
-fn edit(speaks: u32) -> Edit {
-    Edit::set(LEAF, Scalar::Int(speaks.into()))
+    fn outdated_event(&mut self, now: Now, name: &str, message: String) {
+        let object = NameKey::root(&Kind::new(NODE_KIND), name);
+        self.event(Event {
+            kind: NODE_KIND.into(),
+            namespace: String::new(),
+            name: name.to_owned(),
+            uid: self.store.next_incarnation(&object).uid(&self.config.cluster).to_string(),
+            warning: true,
+            reason: "Outdated".into(),
+            message,
+            source: "node-controller".into(),
+            first_ms: now.wall_ms,
+            last_ms: now.wall_ms,
+            count: 1,
+        });
+    }
 }
 
 #[cfg(test)]

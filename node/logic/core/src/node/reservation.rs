@@ -1,6 +1,6 @@
 //! A create first reserves its name at the name's coordinators, so that among connected nodes only one succeeds (invariant 35).
 //!
-//! Programs use a create as a lock, and to agree on a generated key. `tests/model-check/src/reservations.rs` checks rules 2 to 4.
+//! Programs use a create as a lock, and to agree on a generated key. `tests/model-check/src/reservations.rs` checks rules 2 and 3.
 //!
 //! 1. A reservation is kept in memory, and the object is then written where it was requested. So a create costs one round trip more, and
 //!    no further flush. The price is that it holds only while the nodes agree on who is alive, like any decision of a coordinator.
@@ -9,15 +9,13 @@
 //! 3. Rivals may each get one. So a create *yields* if the earliest coordinator that has answered it has refused: it releases what it has,
 //!    and asks no later one until that changes. The holder of the earliest never yields, and gets the others. What was reserved before
 //!    yielding must not count any more, so the create goes on under a new token.
-//! 4. Earlier releases ask only the first coordinator. While a live member may do so, the pair must include the first. It is a pair even
-//!    then, because nodes learn at different times that this has ended.
-//! 5. A coordinator that has the object sends it instead, and the create fails where it was requested.
-//! 6. A reservation lasts until the object has arrived, or for [`HELD_FOR`] if its holder has failed. Others ask again meanwhile.
-//! 7. If too few coordinators answer, the object is created all the same, with a warning: any node must take writes. There is a warning too
+//! 4. A coordinator that has the object sends it instead, and the create fails where it was requested.
+//! 5. A reservation lasts until the object has arrived, or for [`HELD_FOR`] if its holder has failed. Others ask again meanwhile.
+//! 6. If too few coordinators answer, the object is created all the same, with a warning: any node must take writes. There is a warning too
 //!    if one that is needed was passed over for its disk. It knows first when that works again, and then reserves names itself.
 //!    And there is one if a coordinator is removed while the create waits: it may only be cut off, before any node has noticed.
-//! 8. Kinds whose every write is decided need none of this. Nor do events, or a write that is to wait for no peer.
-//! 9. The writes of a group wait up to [`LINGER`] for its last reservations, so that they still share a signature and a flush.
+//! 7. Kinds whose every write is decided need none of this. Nor do events, or a write that is to wait for no peer.
+//! 8. The writes of a group wait up to [`LINGER`] for its last reservations, so that they still share a signature and a flush.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::{NameKey, ObjectKey};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
-use skein_model::release::{Feature, Features};
 use skein_model::request::{Durability, RequestId, WriteError, WriteOp, WriteRequest};
 use skein_values::kind::EVENT_KIND;
 
@@ -55,7 +52,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const ANSWER_RETRIES: u32 = 3;
 /// The most reservations that a coordinator keeps. Further requests wait until some have expired.
 const MAX_HELD: usize = 65_536;
-/// The warning of rule 7.
+/// The warning of rule 6.
 pub const UNRESERVED: &str = "the node that coordinates this name did not answer, so the same name may have been created elsewhere too; \
                               the two would be merged";
 
@@ -142,7 +139,7 @@ impl Reservations {
         }
     }
 
-    /// Adds the warning of rule 7 to a reply that needs it.
+    /// Adds the warning of rule 6 to a reply that needs it.
     pub(super) fn warn(&mut self, effect: &mut Effect) {
         if let Effect::Written(id, outcome) = effect
             && self.unreserved.remove(id)
@@ -183,31 +180,19 @@ impl Node {
             || name.kind().as_str() == EVENT_KIND
             || is_always_decided(name.kind())
             || injected::is(Bug::NamesAreNotReserved);
-        (!is_exempt && self.has_state() && self.can_use(Feature::ReservedNames)).then(|| name.clone())
+        (!is_exempt && self.has_state()).then(|| name.clone())
     }
 
     /// A name's coordinators and how many of them are needed, and whether one was passed over for its disk.
     fn coordinators_for(&self, name: &NameKey) -> (Rule, Vec<NodeId>, bool) {
         let quorum = Quorum { me: self.me, store: &self.store, peers: &self.peers, election: &self.election };
-        let supports = |node: &NodeId, feature| *node == self.me || self.peers.supports(node, feature);
         let mut able = quorum.candidates(name);
-        // One whose report has not arrived yet is waited for: the other nodes do not pass it over either.
-        able.retain(|node| !self.peers.features.contains_key(node) || supports(node, Feature::ReservedNames));
-        if able.len() >= COORDINATORS && Features::of(self.config.speaks).has(Feature::PairedReservations) {
-            let all_use_pairs = self.can_use(Feature::PairedReservations)
-                && self.peers.alive.iter().all(|node| supports(node, Feature::PairedReservations));
-            if all_use_pairs || quorum.takes_writes(&able[0], None) {
-                able.truncate(COORDINATORS);
-                return (if all_use_pairs { Rule::AnyTwo } else { Rule::FirstAndAnother }, able, false);
-            }
+        if able.len() >= COORDINATORS {
+            able.truncate(COORDINATORS);
+            return (Rule::AnyTwo, able, false);
         }
-        let coordinator = able.iter().copied().find(|node| quorum.takes_writes(node, None));
+        let coordinator = able.iter().copied().find(|node| quorum.takes_writes(node));
         (Rule::One, coordinator.into_iter().collect(), coordinator != able.first().copied())
-    }
-
-    /// Whether a request can be sent to a peer. One without a report may be of a release that cannot read it.
-    fn can_ask(&self, peer: &NodeId) -> bool {
-        self.peers.linked.contains(peer) && self.peers.features.contains_key(peer)
     }
 
     fn retry_after(&self) -> Duration {
@@ -225,7 +210,9 @@ impl Node {
             self.reservations.unreserved.insert(waiting.id);
         }
         // The quickest peer also gets the writes first, so on three nodes a group involves no other.
-        let cost = |node: &&NodeId| (**node != self.me, !self.can_ask(node), Some(**node) != self.deferred.quickest());
+        let cost = |node: &&NodeId| {
+            (**node != self.me, !self.peers.linked.contains(node), Some(**node) != self.deferred.quickest())
+        };
         let spare = nodes.iter().max_by_key(cost).copied().filter(|_| rule == Rule::AnyTwo && waiting.is_prompt);
         waiting.tally.begin_round(rule, &nodes, spare);
         waiting.retry_at = now.mono + self.retry_after();
@@ -256,7 +243,7 @@ impl Node {
                     let reply = self.reserve(now, (node, token), &waiting.key);
                     waiting.tally.answered(now.mono, timeout, node, reply);
                 }
-                Some(peer) if self.can_ask(&peer) => {
+                Some(peer) if self.peers.linked.contains(&peer) => {
                     requests.reservations.entry(peer).or_default().push((token, waiting.key.clone()));
                 }
                 Some(_) => {}
@@ -280,11 +267,7 @@ impl Node {
     fn release_yielded(&mut self, waiting: &Waiting, requests: &mut Requests) {
         let Some(token) = waiting.released else { return };
         self.reservations.release((self.me, token), &waiting.key);
-        if !self.can_use(Feature::PairedReservations) {
-            return;
-        }
-        let can_read = |peer: &NodeId| self.can_ask(peer) && self.peers.supports(peer, Feature::PairedReservations);
-        for peer in waiting.tally.nodes().filter(can_read) {
+        for peer in waiting.tally.nodes().filter(|peer| self.peers.linked.contains(peer)) {
             requests.releases.entry(peer).or_default().push((token, waiting.key.clone()));
         }
     }

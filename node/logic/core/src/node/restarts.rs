@@ -10,7 +10,6 @@ use skein_crdt_state::{NameKey, ObjectKey, WriteId};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::lease::restart::{AnnounceError, Announcement, Awaited, Extension, MAX_ANNOUNCED, Record, Restarts};
 use skein_model::lease::{Fence, LeaseName, Ticket};
-use skein_model::release::Feature;
 use skein_model::request::{RequestId, WriteOp, WriteRequest};
 
 use super::decision::By;
@@ -121,15 +120,6 @@ impl Node {
         self.replicas.is_due = true;
     }
 
-    /// Whether a peer's part in elections is ignored, since it would not wait as a leader (rule 7).
-    pub(super) fn is_kept_from_leading(&self, peer: &NodeId) -> bool {
-        !self.awaited_restarts().is_empty() && self.is_known_to_lack_announcements(peer)
-    }
-
-    fn is_known_to_lack_announcements(&self, node: &NodeId) -> bool {
-        self.peers.features.get(node).is_some_and(|features| !features.has(Feature::AnnouncedRestarts))
-    }
-
     /// Reads the record if it has changed, and ends the waits whose time is up. Returns whether either happened.
     pub(super) fn follow_restarts(&mut self, now: Now) -> bool {
         let object = self.store.current_incarnation(&self.restarts.name).and_then(|key| self.store.object(&key));
@@ -206,18 +196,8 @@ impl Node {
         if tickets.is_empty() {
             return Ok(RestartStatus::NoLeases);
         }
-        let members = self.store.members();
-        let mut others = members.active().iter().filter(|node| **node != self.me && !members.is_observer(node));
-        if !self.can_use(Feature::AnnouncedRestarts) || others.any(|node| self.is_known_to_lack_announcements(node)) {
-            return Err(AnnounceError::NotUpgraded);
-        }
         if now.mono.since(since) >= ANNOUNCE_TIMEOUT {
             return Err(AnnounceError::NoMajority);
-        }
-        // One of an earlier release could accept it, and then be all that the next leader has heard it from.
-        if self.peers.linked.iter().any(|peer| members.is_active(peer) && !self.peers.features.contains_key(peer)) {
-            self.restarts.pause_until = now.mono + RETRY_AFTER;
-            return Ok(RestartStatus::Pending);
         }
         let mut record = self.restarts.all.record_without(Some(self.me));
         if record.announcements.len() >= MAX_ANNOUNCED {
@@ -297,10 +277,8 @@ impl Node {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use skein_model::release::Features;
-
-    use super::super::fixture::{Host, TOKEN, keys, now};
-    use super::super::{Frame, Input};
+    use super::super::Input;
+    use super::super::fixture::{Host, now};
     use super::*;
 
     fn ticket() -> Ticket {
@@ -343,21 +321,5 @@ mod tests {
         assert!(confirms(effects_of(&mut host, 300, Input::Timeout)));
         effects_of(&mut host, 300, Input::FencesInForce(true));
         assert!(is_withdrawing(&host));
-    }
-
-    #[test]
-    fn an_earlier_release_is_not_heard_in_elections_meanwhile() {
-        let mut host = Host::founder(1, "member");
-        host.answer(1, "old", TOKEN).unwrap();
-        let from = keys(1).node_id();
-        // What the election reads of this is an offence.
-        let is_heard = |host: &mut Host| {
-            host.node.peers.features.insert(from, Features::before(Feature::AnnouncedRestarts));
-            let bytes = Frame::Election(vec![0xff; 3]).encode().into();
-            effects_of(host, 0, Input::Frame { from, bytes }).iter().any(|it| matches!(it, Effect::Offence { .. }))
-        };
-        assert!(is_heard(&mut host));
-        note_announcement(&mut host);
-        assert!(!is_heard(&mut host));
     }
 }

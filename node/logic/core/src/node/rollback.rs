@@ -10,8 +10,8 @@
 //! 4. The other voters give the vote back. If they cannot, as when most machines were put back at once, the node takes it back once it has
 //!    the state and the term of every other member: no one then knows more than it does.
 //! 5. A new lineage begins above all steps of the old one, so that a peer which was away does not report the same loss again.
-//! 6. A new disk has another id, and the steps of the one before are not missed: such a node has no vote anyway. A disk from before the
-//!    fourth release has the id 0, and misses the steps of any.
+//! 6. A new disk has another id, and the steps of the one before are not missed: such a node has no vote anyway. A disk without
+//!    stored steps has the id 0, and misses the steps of any.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,6 @@ use skein_crdt_state::exchange::{Exchange, Table};
 use skein_election::{self as election, SetVersion};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
-use skein_model::release::{Feature, Features};
 use skein_values::lineage::{Lineage, Position};
 
 use super::{Effect, Frame, Node, Wait, meta};
@@ -117,7 +116,7 @@ impl Node {
     /// Makes the next batch a step, if it has anything in it, and adds the peers' steps. Those alone are no step, or two nodes would keep
     /// each other writing.
     pub(super) fn number_batch(&mut self) {
-        let is_step = self.outbox.has_waiting() && self.can_use(Feature::RollbackWitnesses);
+        let is_step = self.outbox.has_waiting();
         let Rollback { steps, run, written, unsaved, seen, is_save_due, .. } = &mut self.rollback;
         if is_step {
             steps.lineage.advance(*run);
@@ -159,12 +158,8 @@ impl Node {
     }
 
     fn send_step(&mut self, peer: NodeId, wants_witness: bool) {
-        if self.rollback.seen.contains_key(&peer)
-            || Features::of(self.understood_by(&peer)).has(Feature::RollbackWitnesses)
-        {
-            let step = Step { disk: self.rollback.steps.disk, position: self.rollback.on_disk };
-            self.send(peer, &Frame::Step { step, wants_witness }, None);
-        }
+        let step = Step { disk: self.rollback.steps.disk, position: self.rollback.on_disk };
+        self.send(peer, &Frame::Step { step, wants_witness }, None);
     }
 
     /// A link is up. This must come before any other frame.
@@ -172,7 +167,7 @@ impl Node {
         if self.rollback.seen.contains_key(&peer) {
             self.send_witness(peer);
         }
-        if self.can_use(Feature::RollbackWitnesses) && self.rollback.on_disk.index > 0 {
+        if self.rollback.on_disk.index > 0 {
             self.tell_steps_soon(now);
         }
     }

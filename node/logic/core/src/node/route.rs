@@ -47,6 +47,7 @@ impl Node {
                 self.greet_as_witness(now, peer);
                 self.surroundings.linked(now, peer);
                 self.introductions.welcome(&peer);
+                self.outdated.link_up(&peer);
                 self.membership.handle(now, ToMembership::LinkUp(peer));
                 self.exchange_over_new_link(peer);
                 self.compare_to_catch_up(now, peer);
@@ -77,6 +78,7 @@ impl Node {
             Input::Writes(writes) => self.take_writes(now, writes),
             Input::Admit(id, request) => self.admit(now, id, &request),
             Input::Unwelcome(peer) => self.unwelcome(now, peer),
+            Input::PeerOutdated(member, version) => self.peer_outdated(now, member, version),
             Input::CloneRefused(member, address) => self.clone_refused(now, member, address),
             Input::Introduced { id, stranger, proof } => self.introduced(now, id, stranger, &proof),
             Input::IntroductionReply { peer, proof } => self.on_introduction_reply(now, peer, &proof),
@@ -175,7 +177,6 @@ impl Node {
         self.links.forget_vouches(&from);
         match frame.unwrapped() {
             Frame::Membership(bytes) => self.membership_frame(now, from, bytes),
-            Frame::Election(_) if self.is_kept_from_leading(&from) => {}
             Frame::Election(bytes) => {
                 if let Some((offence, what)) = self.election.offence_in(&bytes) {
                     return self.offence(from, offence, what);
@@ -422,8 +423,9 @@ impl Node {
                 StoreChange::Report(node, section) if &**section == reachability::REPORT_SECTION => {
                     self.reachability_reported(now, *node);
                 }
-                StoreChange::Object(key) if [NODE_KIND, super::release::KIND].contains(&key.kind().as_str()) => {
-                    self.paths_changed(now);
+                StoreChange::Object(key) if key.kind().as_str() == NODE_KIND => self.paths_changed(now),
+                StoreChange::Object(key) if key.kind().as_str() == skein_model::release::record::KIND => {
+                    self.record_cutovers(now);
                 }
                 StoreChange::Object(key) if is_proposal_record(key) && self.leadership().mine => {
                     decision::want_proposals_finished(&mut self.timers, now);

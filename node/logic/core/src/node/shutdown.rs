@@ -20,7 +20,6 @@
 use skein_agent as agent;
 use skein_election as election;
 use skein_gossip::{NodeId, Now};
-use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 use skein_model::volume_replicas::Record;
 
@@ -52,7 +51,7 @@ impl Node {
         self.push_deferred();
         if with_machine {
             self.agent.handle(now, agent::Input::ShutDown);
-            self.status.is_shutting_down = self.features().has(Feature::ShutdownHandover);
+            self.status.is_shutting_down = true;
             self.publish_status(now);
         } else if !self.is_restarting() {
             self.agent.handle(now, agent::Input::StopFencedPods);

@@ -16,7 +16,6 @@ use skein_election as election;
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
 use skein_model::paths::{Link, Route};
-use skein_model::release::{Feature, Features};
 use skein_model::sites::{
     Distance, MAIN_SITE, Move, Neighbour, ROAMS_LABEL, ROAMS_LEAF, SITE_LABEL, SITE_LEAF, Sites, Survey, ZONE_LEAF,
 };
@@ -107,7 +106,7 @@ impl Node {
 
     /// Reads the sites again, and stores this node's. Called when a Node object, the members, a link or a report of paths changed.
     pub(super) fn update_sites(&mut self, now: Now) {
-        if !self.can_use(Feature::Sites) || self.departure.has_left() {
+        if self.departure.has_left() {
             return;
         }
         let members = self.store.members().active();
@@ -221,27 +220,9 @@ impl Node {
 
     /// The peers that may not have stored their site yet (rule 4).
     pub(super) fn unsure_of_site(&self, now: Now) -> BTreeSet<NodeId> {
-        if !self.features().has(Feature::Sites) {
-            return BTreeSet::new();
-        }
         let is_new = |peer: &NodeId| now.mono.since(self.surroundings.contact(peer).linked_at) < SURE_AFTER;
         let is_near = |peer: &NodeId| self.link(peer).is_some_and(Link::is_near);
         self.peers.linked.iter().copied().filter(|peer| is_new(peer) && !is_near(peer)).collect()
-    }
-
-    /// The members that keep sites and roaming from working, by name. Empty also while nothing asks for them.
-    #[must_use]
-    pub fn must_upgrade_for_sites(&self) -> Vec<String> {
-        let is_far = |peer: &NodeId| self.link(peer).is_some_and(|link| Distance::of(link) == Distance::Far);
-        let is_set = [SITE_LABEL, ROAMS_LABEL].iter().any(|label| self.config.labels.contains_key(*label));
-        if self.features().has(Feature::Sites) || !(is_set || self.peers.linked.iter().any(is_far)) {
-            return Vec::new();
-        }
-        let members = self.store.members().iter().filter(|member| member.is_active());
-        members
-            .filter(|member| !Features::of(self.understood_by(&member.id)).has(Feature::Sites))
-            .map(|member| member.name.clone())
-            .collect()
     }
 
     /// A member without which two others at different sites would have no link, unless one of those roams.

@@ -12,6 +12,7 @@ use skein_election::{Election, ElectionConfig, VoteRecord};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::membership::{Membership, MembershipConfig};
 use skein_gossip::{Now, Timers};
+use skein_model::release::record;
 use skein_model::request::LOST_STATE;
 use skein_model::slot::Bids;
 use skein_model::status::{Events, NodeStatus};
@@ -190,7 +191,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64, now: 
         link_exchanges: 0,
         bulk_sync: super::spread::BulkSync::default(),
         introductions: super::introduction::Introductions::default(),
-        outdated: BTreeSet::new(),
+        outdated: super::release::OutdatedPeers::default(),
         clones: super::clones::Clones::default(),
         trash: skein_history::Trash::default(),
         running_time: super::trash::RunningTime::default(),
@@ -226,7 +227,7 @@ impl Node {
                 // A new store refuses no namespace.
                 let _ = self.store.edit(now, &name.with_incarnation(1), &edits, "skein\tsystem:founder");
             }
-            let (key, edits) = self.first_release();
+            let (key, edits) = (record::name().with_incarnation(1), record::founding_edits(self.config.speaks));
             let _ = self.store.edit(now, &key, &edits, "skein\tsystem:founder");
         }
         self.status.started_at_ms = now.wall_ms;

@@ -10,11 +10,9 @@ use skein_gossip::{Instant, NodeId, Now};
 use skein_history::trash::{DAY_MS, EMPTIED_KEY, EMPTIED_NAME, TABLE, author_of, emptying};
 use skein_history::{Snapshot, Time, Trash};
 use skein_model::objects::NAMESPACE_KIND;
-use skein_model::release::Feature;
 use skein_retention::{Emptying, Policy};
 use skein_values::kind::SYSTEM_NAMESPACE;
 
-use super::release::has_trash;
 use super::start::Row;
 use super::{Node, Wait, meta};
 
@@ -61,19 +59,16 @@ impl Node {
         &self.trash
     }
 
-    /// How long deleted objects are kept: not at all until every node has a trash.
+    /// How long deleted objects are kept.
     pub(super) fn trash_policy(&self) -> Policy {
-        let days = if has_trash(self.config.speaks, &self.store) { self.config.trash_days } else { 0 };
-        Policy { period_ms: u64::from(days) * DAY_MS, emptying: self.last_emptying() }
+        Policy { period_ms: u64::from(self.config.trash_days) * DAY_MS, emptying: self.last_emptying() }
     }
 
-    /// One that version 0.3 has written counts only while a node may still run that.
     pub(super) fn last_emptying(&self) -> Option<Emptying> {
         let system = ObjectKey::root(&Kind::new(NAMESPACE_KIND), SYSTEM_NAMESPACE, 1);
         let key = self.store.current_incarnation(&system.name_of_child(&Kind::new("ConfigMap"), EMPTIED_NAME))?;
         let line = self.store.object(&key)?.get(&format!("data.{EMPTIED_KEY}"))?.as_str()?;
         Emptying::parse(line)
-            .filter(|emptying| !emptying.needs_clocks() || !self.features().has(Feature::ClocklessEmptying))
     }
 
     fn trash_time(&self, now: Now) -> Time {
@@ -89,18 +84,14 @@ impl Node {
     /// What empties every node's trash of all that this one knows to be deleted.
     #[must_use]
     pub fn emptying(&self, now: Now) -> Emptying {
-        let emptying = emptying(&self.store, &self.trash, now.wall_ms);
-        if self.features().has(Feature::EmptiedRuns) { emptying } else { emptying.without_earlier_runs() }
+        emptying(&self.store, &self.trash, now.wall_ms)
     }
 
     /// Takes what the store has removed or replaced.
     pub(super) fn fill_trash(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
         let removed = self.store.drain_removed();
         self.review_deletions(now, &removed, changes);
-        let mut replaced = self.store.drain_replaced();
-        if !replaced.is_empty() && !self.features().has(Feature::ReplacedSecrets) {
-            replaced.clear();
-        }
+        let replaced = self.store.drain_replaced();
         let is_emptied =
             |change: &StoreChange| matches!(change, StoreChange::Object(key) if key.name() == EMPTIED_NAME);
         let is_emptied = changes.iter().any(is_emptied);
@@ -125,8 +116,8 @@ impl Node {
 
     /// Drops what is too old, and what was emptied of the entries that have come since the running time `emptied_from_ms`.
     pub(super) fn expire_trash(&mut self, now: Now, emptied_from_ms: Option<u64>) {
-        // Without its state a node does not know the release, and would take its trash for forbidden.
-        if !has_trash(self.config.speaks, &self.store) {
+        // A node that has lost the state drops nothing (invariant 31).
+        if !self.has_state() {
             return;
         }
         let policy = self.trash_policy();
@@ -168,8 +159,6 @@ impl Node {
         } else {
             return;
         }
-        if has_trash(self.config.speaks, &self.store) {
-            self.trash.save_cuts();
-        }
+        self.trash.save_cuts();
     }
 }

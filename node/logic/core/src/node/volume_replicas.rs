@@ -9,7 +9,6 @@ use skein_gossip::{Instant, NodeId, Now};
 use skein_model::fitness::{Fitness, Part};
 use skein_model::objects::persistent_volume::STORAGE_CLASS_KIND;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
-use skein_model::release::Feature;
 use skein_model::request::{LeaveError, RequestId, WriteOp, WriteRequest};
 use skein_model::status::NodeStatus;
 use skein_model::volume_replicas::fencing::Fencing;
@@ -196,7 +195,7 @@ impl Node {
         self.replicas.is_disk_full = services.any(|serving| serving.is_disk_full);
         self.replicas.failing = failing;
         self.replicas.failed = failed;
-        if self.catch_up.done && !self.departure.has_left() && self.features().has(Feature::ReplicatedVolumes) {
+        if self.catch_up.done && !self.departure.has_left() {
             self.publish(now, REPORT_SECTION, &Report::encode(&inventory, &unmounted));
         }
         // The records that it has from its own disk may not call it whole where the latest do.
@@ -298,9 +297,7 @@ impl Node {
             is_primary_restarting: primary.is_some_and(|primary| self.awaited_restarts().contains_key(&primary)),
             has_extended_leases: self.agent.leases().has_extended(now.mono),
             is_distrusted: self.distrusts_copies(),
-            has_salvage: self.can_use(Feature::Salvage),
             least_epoch: self.least_epoch(volume.record.as_ref().map_or(0, |record| record.epoch)),
-            has_replica_fencing: self.can_use(Feature::ReplicaFencing),
             can_freeze: self.replicas.can_freeze,
             majority: self.replicas.majority,
         };

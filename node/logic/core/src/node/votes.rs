@@ -11,14 +11,13 @@ use skein_gossip::{Instant, NodeId, Now};
 use skein_model::fitness::{self, Fitness, Part};
 use skein_model::lease::Fence;
 use skein_model::objects::{NAMESPACE_KIND, NODE_KIND};
-use skein_model::release::Feature;
 use skein_model::volume_replicas::Record;
 use skein_model::votes::{CHOICE, CHOICE_KEY, OfflineError, REPORT_SECTION, Report, Votes};
 use skein_model::witness::{self, Health, Reply};
 use skein_values::kind::SYSTEM_NAMESPACE;
 
 use super::witness::{Backing, Outcome, Stake, Witness, WitnessInputs};
-use super::{Effect, Node, Wait, release};
+use super::{Effect, Node, Wait};
 
 /// The fewest epochs that a node skips if it may have forgotten some.
 const SKIPPED_EPOCHS: u64 = 1000;
@@ -90,8 +89,6 @@ impl Node {
             Some(OfflineError::Answers)
         } else if self.election.is_quorum([&self.me]) && !is_unfit {
             Some(OfflineError::HasMajority)
-        } else if !self.can_use(Feature::Witness) {
-            Some(OfflineError::NotUpgraded)
         } else {
             (is_unfit || self.stopping.is_some() || self.departure.is_retiring()).then_some(OfflineError::Unfit)
         }
@@ -134,7 +131,7 @@ impl Node {
 
     /// At the start: the other one of two may have gone on meanwhile.
     pub(super) fn search_for_peer(&mut self, now: Now) {
-        if self.can_use(Feature::Witness) && self.other_of_two().is_some() {
+        if self.other_of_two().is_some() {
             self.election.handle(now, election::Input::BeginSearch);
         }
     }
@@ -162,8 +159,7 @@ impl Node {
     pub(super) fn votes_store_changed(&mut self, changes: &BTreeSet<StoreChange>) {
         self.vote.is_due |= changes.iter().any(|change| match change {
             StoreChange::Object(key) => {
-                [CHOICE, witness::SECRET].contains(&key.name())
-                    || [NODE_KIND, release::KIND].contains(&key.kind().as_str())
+                [CHOICE, witness::SECRET].contains(&key.name()) || key.kind().as_str() == NODE_KIND
             }
             StoreChange::Report(_, section) => [REPORT_SECTION, fitness::REPORT_SECTION].contains(&&**section),
             StoreChange::Members => true,
@@ -200,7 +196,7 @@ impl Node {
         let has_leased_pods = self.agent.leases().pods().next().is_some() || self.has_mounted_volume();
         let is_due = std::mem::take(&mut self.vote.is_due) || has_leased_pods != self.vote.has_leased_pods;
         self.vote.has_leased_pods = has_leased_pods;
-        if (!is_due && self.vote.setting.is_none()) || !self.can_use(Feature::Witness) || self.departure.has_left() {
+        if (!is_due && self.vote.setting.is_none()) || self.departure.has_left() {
             return false;
         }
         if is_due {

@@ -45,7 +45,6 @@ impl Node {
         Writer {
             sender: sender!(self),
             me: self.me,
-            speaks: self.config.speaks,
             outbox: &self.outbox,
             durable: &self.durable,
             store: &mut self.store,
@@ -88,7 +87,6 @@ impl Node {
             sender: sender!(self),
             me: self.me,
             cluster: self.config.cluster,
-            speaks: self.config.speaks,
             leave_request: self.departure.leave_request(),
             peers: &self.peers,
             outbox: &self.outbox,
@@ -103,9 +101,7 @@ impl Node {
 
     /// Runs `step`, and then makes the decisions that it has asked of this coordinator, under one signature.
     pub(super) fn decide_together(&mut self, now: Now, step: impl FnOnce(&mut Node)) {
-        if self.writes_format_2() {
-            self.decisions.begin_collecting();
-        }
+        self.decisions.begin_collecting();
         step(self);
         self.with_decisions(|decisions, cx| decisions.decide_collected(cx, now));
     }

@@ -13,7 +13,6 @@ use super::admission::REMOVAL_LINGER;
 use super::departure::HandOff;
 use super::disk::Outbox;
 use super::durability::Pending;
-use super::release::{has_trash, writes_snapshots};
 use super::sender::Sender;
 use super::{Frame, Wait};
 
@@ -23,8 +22,6 @@ pub(super) type Written = Result<(ObjectKey, Vec<Arc<Envelope>>), WriteError>;
 /// What a write borrows from the node.
 pub(super) struct Writer<'a> {
     pub(super) me: NodeId,
-    /// The release that this node supports.
-    pub(super) speaks: u32,
     pub(super) outbox: &'a Outbox,
     pub(super) durable: &'a Pending,
     pub(super) store: &'a mut Store,
@@ -59,11 +56,11 @@ impl Writer<'_> {
         self.check(&request.op)?;
         let (manager, user, operation) = (request.manager.as_str(), request.user.as_str(), request.operation);
         let is_lease = request.op.name().is_some_and(|name| name.kind().as_str() == LEASE_KIND);
-        let snapshot = decided.is_some() && is_lease && writes_snapshots(self.speaks, self.store);
+        let snapshot = decided.is_some() && is_lease;
         let author = Message { manager, user, operation, decided, snapshot, session: request.session() };
         let message = author.to_string();
         match &request.op {
-            WriteOp::Delete { key, .. } if self.is_noted(key, &author) && has_trash(self.speaks, self.store) => {
+            WriteOp::Delete { key, .. } if self.is_noted(key, &author) => {
                 // The deletion is the decision, not the note of who asked for it.
                 Ok((key.clone(), self.store.delete_as(now, key, &Message { decided: None, ..author }.to_string())))
             }

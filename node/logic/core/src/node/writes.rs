@@ -34,7 +34,6 @@ impl Node {
             return self.effects.extend(writes.into_iter().map(|(id, _)| Effect::Written(id, Err(WriteError::Left))));
         }
         let may_batch = self.has_state()
-            && self.writes_format_2()
             && self.durable.len() + writes.len() <= MAX_PENDING_WRITES
             // Its hook is in the path of a single write.
             && !injected::is(Bug::AckBeforeDisk);

@@ -12,7 +12,7 @@ use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::objects::needs::text_map;
-use skein_model::release::Feature;
+use skein_model::release::{Cutover, Cutovers};
 use skein_netplan::address::API_SERVICE;
 use skein_netplan::endpoints::{Endpoints, NameIn, Obstacle, PodFacts};
 use skein_netplan::ingress;
@@ -27,7 +27,6 @@ use super::indexes::{Indexes, POD_KIND};
 use super::node::NODE_KIND;
 use super::stored::given;
 use super::{ApiRef, Made, Projection, Rendered, Sources, Unit, endpoints};
-use crate::node::agreed_since_ms;
 
 /// The watched kinds.
 const KINDS: [&str; 7] =
@@ -135,14 +134,12 @@ fn spec_of(store: &Store, shown: &Rendered) -> ServiceSpec {
     spec
 }
 
-/// Whether a Service is left to the load balancer that it names. Earlier releases served it regardless, so one that named its class
-/// then is still served: an upgrade closes no port.
+/// Whether a Service is left to the load balancer that it names. A Service that named its class before the cutover is
+/// still served: an upgrade closes no port.
 fn is_left_to_class(store: &Store, service: Option<&ObjectKey>) -> bool {
     let class = service.and_then(|key| store.object(key)?.leaf("spec.loadBalancerClass"));
     let class = class.filter(|class| class.value.as_str().is_some_and(|name| !name.is_empty()));
-    class.is_some_and(|class| {
-        agreed_since_ms(store, Feature::LoadBalancerClass).is_some_and(|ms| class.stamp.millis() >= ms)
-    })
+    class.is_some_and(|class| Cutovers::read(store).applies(Cutover::LoadBalancerClass, class.stamp.millis()))
 }
 
 impl Projection {

@@ -216,7 +216,7 @@ fn conditions(node: &NodeInputs<'_>) -> Value {
     let slow =
         messages(node, |fault| fault.failure == Failure::Slow).map(|why| condition("Slow", "True", slow_part, &why));
     let faults = unfit.into_iter().chain(slow).filter(|_| node.alive);
-    // A node without network status runs an earlier release or has not checked yet.
+    // A node without network status has not checked yet.
     let network = node.status.map(|status| &status.network);
     let network = network.filter(|network| network.key.is_some() || !network.lacks.is_empty()).map(|network| {
         let kind = "NetworkUnavailable";

@@ -11,7 +11,7 @@ use skein_model::ephemeral;
 use skein_model::objects::account;
 use skein_model::objects::admitted;
 use skein_model::objects::pod::readiness;
-use skein_model::release::Feature;
+use skein_model::release::{Cutover, Cutovers};
 use skein_model::rendered::{controller, time};
 use skein_model::request::grace;
 use skein_model::slot::attempts::Removal;
@@ -29,7 +29,6 @@ use super::terminating::{self, has_ended};
 use super::trouble::{Trouble, UnavailablePod};
 use super::workload::{Outcome, Summary, Terminating};
 use super::{ApiRef, Made, PodLocation, Sources, Unit};
-use crate::node::predates;
 
 /// Kubernetes' default for `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_S: u64 = 30;
@@ -298,17 +297,14 @@ impl Indexes {
         if let Some(owner) = WorkloadKind::owner_of_pod(slot).filter(|_| !is_solo(slot)) {
             metadata.insert("generateName".into(), format!("{}-", owner.name()).into());
             metadata.insert("ownerReferences".into(), json!([controller(&owner, &cluster)]));
-            if !finalizers.is_empty() && !predates(sources.store, Feature::TemplateFinalizers, created_ms) {
+            if !finalizers.is_empty() && Cutovers::read(sources.store).applies(Cutover::TemplateFinalizers, created_ms)
+            {
                 metadata.insert("finalizers".into(), finalizers.into());
             }
         }
         if let Some(object) = live.filter(|object| !is_solo(slot) && own::has_any(object)) {
-            own::overlay(
-                sources.store,
-                object,
-                (uid, predates(sources.store, Feature::PodMetadata, created_ms)),
-                &mut metadata,
-            );
+            let is_old = !Cutovers::read(sources.store).applies(Cutover::PodMetadata, created_ms);
+            own::overlay(sources.store, object, (uid, is_old), &mut metadata);
         }
         (metadata, spec)
     }

@@ -103,7 +103,7 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
         "APIService.apiregistration.k8s.io" if is_active => json!({}),
         "APIService.apiregistration.k8s.io" => json!({"conditions": [{
             "type": "Available", "status": "False", "reason": NOT_IMPLEMENTED,
-            "message": "it was stored before all nodes could call its server; once all are upgraded, change or annotate it",
+            "message": "it was stored before skein could call its server; change or annotate it",
             "lastTransitionTime": time(object.born().millis()),
         }]}),
         // skein checks no types of expressions, so it has no warnings about them.

@@ -13,6 +13,7 @@ use super::*;
 use rig::{CERTIFICATE, Rig, api, id, namespace, slot, template};
 
 mod conflicts;
+mod cutovers;
 mod ends;
 mod events;
 mod generation;

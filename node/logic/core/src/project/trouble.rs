@@ -9,14 +9,12 @@ use skein_gossip::NodeId;
 use skein_model::cause::{self, Cause};
 use skein_model::objects::job::JobSpec;
 use skein_model::objects::partition::PartitionPolicy;
-use skein_model::release::Feature;
 use skein_model::slot::{SLOT_KIND, WORKLOAD_DEPTH};
 use skein_model::status::{Event, Phase};
 
 use super::event::{name, name_of_standing, render};
 use super::indexes::{Indexes, POD_KIND, Reported};
 use super::{ApiRef, Made, Sources, Unit};
-use crate::node::agreed_since_ms;
 
 /// How long a pod may run unready before its workload reports that, in milliseconds.
 const READY_WITHIN_MS: u64 = cause::READY_TIMEOUT.as_secs() * 1000;
@@ -138,10 +136,7 @@ impl Indexes {
         let workload = slot.outermost(WORKLOAD_DEPTH).and_then(|key| sources.store.object(&key))?;
         let spec = (kind.read)(workload);
         let waits = spec.of_kind::<JobSpec>().is_some_and(|job| !job.origin.runs_on_every_side);
-        if waits
-            && spec.refill_policy() == PartitionPolicy::Alive
-            && agreed_since_ms(sources.store, Feature::JobAttempts).is_some()
-        {
+        if waits && spec.refill_policy() == PartitionPolicy::Alive {
             return Some("It may still be working there, so its Job waits for it.".to_owned());
         }
         let names = spec.data_nodes().into_iter().flatten().map(|node| self.node_name(node).to_string());

@@ -52,8 +52,7 @@ pub(super) fn step(
         return Some(Proposal { record: record.next(), then: Then::Order(Order::Keep), transition: None });
     }
     service.bytes = inputs.volume.bytes;
-    let is_salvaging = inputs.has_salvage && inputs.volume.awaits_salvage();
-    service.salvage = if is_salvaging { inputs.volume.salvage.clone() } else { String::new() };
+    service.salvage = if inputs.volume.awaits_salvage() { inputs.volume.salvage.clone() } else { String::new() };
     service.check.clone_from(&inputs.volume.check);
     service.copies = record.members.iter().chain(service.required.keys()).copied().collect();
     service.copies.remove(&inputs.me);
@@ -155,9 +154,6 @@ fn transition(record: &Record, next: &Record) -> Option<Transition> {
 fn note_copy(record: &mut Record, inputs: &ReplicaInputs<'_>, serving: &Serving) {
     let observed = inputs.observed;
     record.bytes = record.bytes.max(observed.bytes);
-    if !inputs.has_salvage {
-        return;
-    }
     record.lineage.clone_from(&observed.lineage);
     // A size that sways around a step must not cost a decision each time.
     let is_close = |noted: u64| noted.abs_diff(observed.used_bytes) <= noted / 5;

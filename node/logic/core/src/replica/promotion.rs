@@ -30,7 +30,7 @@ impl Replica {
         let mount = inputs.usage >= Usage::Wanted;
         let (mut promotion, reason) = self.promoted_record(inputs, record)?;
         // Only a serving primary knows that the last mount's pods have ended.
-        promotion.in_use |= record.in_use && inputs.has_replica_fencing;
+        promotion.in_use |= record.in_use;
         if mount {
             promotion.is_replica_fenced = inputs.fences_new_mounts();
         }

@@ -28,7 +28,7 @@ struct Scene {
     removed: BTreeSet<NodeId>,
     is_distrusted: bool,
     is_primary_restarting: bool,
-    has_replica_fencing: bool,
+    can_freeze: bool,
     majority: Majority,
     now: Instant,
     rng: Rng,
@@ -63,7 +63,7 @@ impl Scene {
             removed: BTreeSet::new(),
             is_distrusted: false,
             is_primary_restarting: false,
-            has_replica_fencing: false,
+            can_freeze: false,
             majority: Majority::SETTLED,
             now: Instant::from_millis(1000),
             rng: Rng::seed_from_u64(1),
@@ -79,7 +79,7 @@ impl Scene {
 
     /// The other node has it mounted under replica fencing, and a pod here needs it.
     fn fenced() -> Self {
-        let mut scene = Scene { has_replica_fencing: true, usage: Usage::Wanted, ..Scene::new(OTHER, &[ME, OTHER]) };
+        let mut scene = Scene { can_freeze: true, usage: Usage::Wanted, ..Scene::new(OTHER, &[ME, OTHER]) };
         scene.volume.record.as_mut().unwrap().is_replica_fenced = true;
         scene.observed.pings = Pings::Arriving;
         scene
@@ -103,7 +103,7 @@ impl Scene {
             removed,
             is_distrusted,
             is_primary_restarting,
-            has_replica_fencing,
+            can_freeze,
             majority,
             now,
             rng,
@@ -122,12 +122,10 @@ impl Scene {
             is_unfit: &|node| unfit.contains(node),
             has_bad_disk: &|node| unfit.contains(node),
             is_distrusted: *is_distrusted,
-            has_salvage: false,
             least_epoch: 0,
             is_primary_restarting: *is_primary_restarting,
             has_extended_leases: false,
-            has_replica_fencing: *has_replica_fencing,
-            can_freeze: Some(true),
+            can_freeze: Some(*can_freeze),
             majority: *majority,
         };
         replica.step(&inputs, rng).map(|proposal| proposal.record)

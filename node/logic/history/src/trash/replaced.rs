@@ -5,7 +5,6 @@
 //!    by an emptying. It has no content, and its key is below the object's.
 //! 2. That key's name says where the overwriting change stands in its author's sequence. It stands in for a tombstone.
 //! 3. What programs overwrite is not kept. An operator that renews a token each minute would push all else out of the trash.
-//! 4. Version 0.3 would keep such an entry through an emptying, so the caller waits until release 4 is agreed.
 
 use std::sync::Arc;
 
@@ -30,7 +29,7 @@ pub(super) fn tombstone_of(entry: &ObjectKey) -> Option<Tombstone> {
     let mut numbers = entry.name().split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
     let author = numbers.next()??;
     let position = Position { boot: numbers.next()??, number: numbers.next()?? };
-    Some(Tombstone { author, position, stamp_ms: numbers.next()?? })
+    Some(Tombstone { author, position })
 }
 
 /// The changes that may have overwritten such values, which an emptying must follow.

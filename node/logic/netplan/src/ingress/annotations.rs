@@ -168,7 +168,10 @@ impl<'a> Reader<'a> {
                 ("backend-protocol", _) if !encrypts => self.unread.push(one),
                 _ => self.report(
                     encrypts || one.was_guard(),
-                    &format!("{} is not read until all nodes are upgraded and the Ingress then changes", one.key),
+                    &format!(
+                        "{} is not read until the Ingress changes, because the Ingress is older than skein 0.3",
+                        one.key
+                    ),
                     "any change will do, such as a new label",
                 ),
             }

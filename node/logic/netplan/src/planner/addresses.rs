@@ -15,8 +15,6 @@ pub struct Connectivity {
     pub lacks_majority: bool,
     /// Whether it loses packets to most peers, and so most likely to clients too.
     pub has_lossy_link: bool,
-    /// Whether all nodes understand [`Penalty::lacks_pod`].
-    pub follows_pods: bool,
 }
 
 /// An address, and what lies before each Service behind it.
@@ -61,8 +59,7 @@ pub(super) fn plan(services: &BTreeMap<NameIn, Service>, from: &Sources<'_>) -> 
     }
     for (address, (one, _)) in all.iter_mut().filter(|(_, (one, _))| !one.is_proxy && one.api.is_none()) {
         let behind = from.exposure.lan.services.iter().filter(|(_, own)| *own == address);
-        let lacks_pod = are_single_pods_elsewhere(behind.filter_map(|(name, _)| services.get(name)));
-        one.penalty.lacks_pod = lacks_pod && from.connectivity.is_some_and(|it| it.follows_pods);
+        one.penalty.lacks_pod = are_single_pods_elsewhere(behind.filter_map(|(name, _)| services.get(name)));
     }
     all.into_values().map(|entry| ranked(entry, from.connectivity)).collect()
 }
@@ -75,8 +72,8 @@ fn are_single_pods_elsewhere<'a>(services: impl Iterator<Item = &'a Service>) ->
         && served.all(|port| port.endpoints.len() == 1 && port.endpoints.iter().all(|end| !end.here))
 }
 
-fn ranked((mut one, obstacles): Entry, connectivity: Option<Connectivity>) -> LanAddress {
-    let Some(Connectivity { lacks_majority, has_lossy_link, .. }) = connectivity else { return one };
+fn ranked((mut one, obstacles): Entry, connectivity: Connectivity) -> LanAddress {
+    let Connectivity { lacks_majority, has_lossy_link } = connectivity;
     let unreached = obstacles.iter().filter(|obstacle| **obstacle == Some(Obstacle::Unreachable)).count();
     let is_lossy = has_lossy_link || obstacles.contains(&Some(Obstacle::Loss));
     one.penalty =
@@ -94,7 +91,7 @@ mod tests {
     fn endpoints_count_before_the_majority() {
         let rank = |obstacle, lacks_majority| {
             let entry = (LanAddress::new(Ipv4Addr::new(192, 168, 1, 240)), vec![obstacle]);
-            ranked(entry, Some(Connectivity { lacks_majority, ..Connectivity::default() }))
+            ranked(entry, Connectivity { lacks_majority, has_lossy_link: false })
         };
         let unreachable = Some(Obstacle::Unreachable);
         let order = [rank(None, false), rank(Some(Obstacle::Loss), false), rank(None, true), rank(unreachable, false)];

@@ -10,7 +10,6 @@ use skein_model::objects::admitted;
 use skein_model::objects::autoscaler::{AUTOSCALER_KIND, Autoscaler};
 use skein_model::objects::needs::{is_sidecar, requests};
 use skein_model::objects::{DEPLOYMENT_KIND, REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND, STATEFUL_SET_KIND};
-use skein_model::release::Feature;
 use skein_model::status::Event;
 
 use super::{Pod, Requests, ScalingHistory, Uses, decide};
@@ -130,8 +129,7 @@ fn warn_once(
 /// The autoscalers that are active in this partition.
 fn all<'a>(view: &View, store: &'a Store) -> Vec<&'a Arc<ObjectState>> {
     // A minority partition does not scale, since another may scale the same workloads.
-    let scales = view.has_half() && view.release.has(Feature::Autoscaling);
-    if scales { store.live(&Kind::new(AUTOSCALER_KIND)).collect() } else { Vec::new() }
+    if view.has_half() { store.live(&Kind::new(AUTOSCALER_KIND)).collect() } else { Vec::new() }
 }
 
 /// An autoscaler's target, if it exists.

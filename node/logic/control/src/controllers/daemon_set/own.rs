@@ -10,7 +10,6 @@ use skein_model::objects::daemon::{DaemonSetSpec, runs_on};
 use skein_model::objects::quota::QUOTA_KIND;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::workload::PodSetSpec;
-use skein_model::release::{Feature, Features};
 use skein_model::slot::{self, Placement, SLOT_KIND, Waiting, place, pod_uid};
 use skein_model::status::{Phase, PodStatus};
 
@@ -31,8 +30,6 @@ pub struct Host<'a> {
     pub taints: &'a [Taint],
     /// Milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// The features that the cluster has agreed on.
-    pub features: Features,
 }
 
 /// The writes that reconcile this node's pod of a DaemonSet, and the requeue time in milliseconds since the Unix epoch. `is_busy`: a pod of
@@ -60,7 +57,7 @@ pub fn own_pod(store: &Store, workload: &ObjectState, host: &Host<'_>, is_busy: 
         return (Vec::new(), None);
     };
     let has_quota = || store.live(&Kind::new(QUOTA_KIND)).any(|quota| quota.key().namespace() == key.namespace());
-    if slots.is_empty() && !is_busy && !(host.features.has(Feature::DaemonSetQuotas) && has_quota()) {
+    if slots.is_empty() && !is_busy && !has_quota() {
         let edits = vec![place(&Placement { node: Some(host.id), ..Placement::default() })];
         return (vec![Step::Create { name: newest.name_of_child(&slot_kind, &name), edits }], None);
     }
@@ -79,8 +76,7 @@ pub fn own_pod(store: &Store, workload: &ObjectState, host: &Host<'_>, is_busy: 
     (steps, next)
 }
 
-fn fill(slot: ObjectKey, host: &Host<'_>, again: bool, waiting: Option<Waiting>) -> Step {
-    let waited = waiting.filter(|_| host.features.has(Feature::PodIdentity));
+fn fill(slot: ObjectKey, host: &Host<'_>, again: bool, waited: Option<Waiting>) -> Step {
     let placement = Placement { node: Some(host.id), again, waited, ..Placement::default() };
     Step::Edit { key: slot, edits: vec![place(&placement)] }
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use skein_crdt_state::Edit;
 use skein_gossip::NodeId;
-use skein_model::release::Feature;
 use skein_model::slot::attempts::{Attempts, Disruption, KeptPod, MAX_KEPT, Removal};
 use skein_model::slot::past::{Attempt, Ended, Meaning};
 use skein_model::slot::{Placement, place};
@@ -50,7 +49,7 @@ pub(super) fn back_off(view: &View, last: Option<Attempt>) -> Option<u64> {
 /// Whether a resting slot's earlier pod has yet to end, and still takes its place among the Job's.
 pub(super) fn is_awaited(view: &View, job: Job<'_>, slot: &SlotView) -> bool {
     open_removal(slot).is_some()
-        || (job.awaits_ends(view) && view.lingering.contains(&slot.key.to_string()) && !is_forced(slot))
+        || (job.awaits_ends() && view.lingering.contains(&slot.key.to_string()) && !is_forced(slot))
 }
 
 fn is_forced(slot: &SlotView) -> bool {
@@ -64,7 +63,7 @@ fn is_given_up(view: &View, slot: &SlotView, node: &NodeId) -> bool {
 
 /// The unreachable node of a removed pod that the Job waits for.
 pub(super) fn awaited_node(view: &View, job: Job<'_>, slot: &SlotView) -> Option<NodeId> {
-    open_removal(slot)?.node.filter(|node| job.awaits_ends(view) && view.is_lost(node) && !is_forced(slot))
+    open_removal(slot)?.node.filter(|node| job.awaits_ends() && view.is_lost(node) && !is_forced(slot))
 }
 
 fn open_removal(slot: &SlotView) -> Option<&Removal> {
@@ -91,14 +90,12 @@ pub(super) fn record(builder: &mut PlanBuilder<'_>, job: Job<'_>, counts_failure
     for (slot, end) in news {
         let mut edits: Vec<Edit> =
             end.removal.iter().map(|it| Removal { is_recorded: true, ..(*it).clone() }.edit()).collect();
-        if end.removal.is_some() && (is_known(slot, &end.uid) || !job.has_one_side(view)) {
+        if end.removal.is_some() && (is_known(slot, &end.uid) || !job.has_one_side()) {
             tally.add(slot, slot.past.as_ref().map(|past| &past.ended));
         } else {
             let mut ended = outcome::meaning(view, job.spec, slot, &end);
-            if view.release.has(Feature::JobAttempts) {
-                ended.attempt = Some(number(view, job, slot, (&end, &ended), &mut tally));
-            }
-            if job.has_one_side(view) {
+            ended.attempt = Some(number(view, job, slot, (&end, &ended), &mut tally));
+            if job.has_one_side() {
                 edits.extend(make_way(slot, &end, &ended));
             }
             edits.push(ended.edit());
@@ -124,7 +121,7 @@ fn own_end(slot: &SlotView) -> Option<PodEnd<'_>> {
 /// The end of the pod that was removed from a slot, once the Job need not wait for it.
 fn removed_end<'v>(builder: &mut PlanBuilder<'_>, job: Job<'_>, slot: &'v SlotView) -> Option<PodEnd<'v>> {
     let (view, removal) = (builder.view, open_removal(slot)?);
-    let awaits = job.awaits_ends(view);
+    let awaits = job.awaits_ends();
     let reported = slot.removed_status.as_deref();
     let status = reported.filter(|status| if awaits { status.has_ended() } else { status.has_ended_by_itself() });
     let node = removal.node.filter(|node| !view.is_gone(node) && !is_given_up(view, slot, node));
@@ -155,7 +152,7 @@ fn number(
     (end, ended): (&PodEnd<'_>, &Ended),
     tally: &mut Tally,
 ) -> Attempt {
-    if end.was_refused() || !job.has_one_side(view) {
+    if end.was_refused() || !job.has_one_side() {
         return Attempt { node: end.node, ..last_of(slot).unwrap_or_default() };
     }
     let before = if job.spec.backoff_limit_per_index.is_some() {

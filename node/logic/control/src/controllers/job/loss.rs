@@ -36,7 +36,7 @@ pub(super) fn replace<'v>(builder: &mut PlanBuilder<'v>, job: Job<'v>, slots: &[
     let view = builder.view;
     let mut policy = job.spec.refill_policy();
     let mut refilled = slots.to_vec();
-    if job.has_one_side(view) {
+    if job.has_one_side() {
         refilled.clear();
         for slot in slots.iter().copied() {
             match slot.pod.as_ref().map(|pod| (pod, fate(view, job, slot, pod))) {
@@ -122,7 +122,7 @@ fn toleration_s(job: Job<'_>, taint: &str) -> Option<u64> {
 
 /// Whether a Job would go on after it has lost so many pods with their nodes. `None`: the workload follows its partition policy.
 pub(in crate::controllers) fn survives_loss(view: &View, workload: &WorkloadView, pods: usize) -> Option<bool> {
-    let job = Job::of(workload).filter(|job| job.has_one_side(view))?;
+    let job = Job::of(workload).filter(|job| job.has_one_side())?;
     let failed = || job.set.slots.iter().filter_map(|slot| Some(slot.past.as_ref()?.ended.failed));
     let has_attempts = failed().map(u64::from).sum::<u64>() + pods as u64 <= u64::from(job.spec.backoff_limit)
         && job.spec.backoff_limit_per_index.is_none_or(|limit| failed().max().unwrap_or(0) < limit);
@@ -131,7 +131,7 @@ pub(in crate::controllers) fn survives_loss(view: &View, workload: &WorkloadView
 
 /// Explains why a Job's pod stays on a node that has failed. `None`: that is not so, or it follows its partition policy.
 pub(in crate::controllers) fn explain_pod(view: &View, workload: &WorkloadView, slot: &SlotView) -> Option<String> {
-    let job = Job::of(workload).filter(|job| job.has_one_side(view))?;
+    let job = Job::of(workload).filter(|job| job.has_one_side())?;
     let node = slot.pod.as_ref().map(|pod| pod.node).or_else(|| attempts::awaited_node(view, job, slot))?;
     let name = view.node_name(&node);
     let waits = format!("The Job waits for {name}, where its pod may still be working");

@@ -6,7 +6,6 @@ use skein_crdt_state::store::MAX_CLOCK_AHEAD_MS;
 use skein_gossip::NodeId;
 use skein_model::cause::{DEADLINE_EXCEEDED, EVICTED, INTERRUPTED};
 use skein_model::objects::job::{FailureAction, FailureMatch, FailureRule, JobEnd, JobSpec, JobStart, PodsAtFailure};
-use skein_model::release::Feature;
 use skein_model::slot::attempts::Removal;
 use skein_model::slot::past::{Ended, Meaning};
 use skein_model::slot::pod_name;
@@ -155,8 +154,8 @@ fn failed(builder: &mut PlanBuilder<'_>, job: Job<'_>, tally: &Tally, reason: &s
         reason: reason.to_owned(),
         message: message.to_owned(),
         at_ms: view.reference_ms,
-        awaits_pods: may_have_stopping_pods(view, job),
-        pods: view.release.has(Feature::JobAttempts).then_some(pods),
+        awaits_pods: may_have_stopping_pods(job),
+        pods: Some(pods),
     }
 }
 
@@ -173,7 +172,7 @@ pub(super) fn success(view: &View, job: Job<'_>, tally: &Tally) -> Option<JobEnd
         None if is_complete => ("CompletionsReached", "Reached expected number of succeeded pods".to_owned()),
         None => return None,
     };
-    let awaits_pods = may_have_stopping_pods(view, job);
+    let awaits_pods = may_have_stopping_pods(job);
     Some(JobEnd {
         is_complete: true,
         reason: reason.to_owned(),
@@ -185,9 +184,9 @@ pub(super) fn success(view: &View, job: Job<'_>, tally: &Tally) -> Option<JobEnd
 }
 
 /// Whether a pod may still run once the Job has its result. The next plan looks at the reports.
-fn may_have_stopping_pods(view: &View, job: Job<'_>) -> bool {
+fn may_have_stopping_pods(job: Job<'_>) -> bool {
     let has_lost_a_pod = |slot: &SlotView| slot.attempts.as_ref().is_some_and(|attempts| attempts.removal.is_some());
-    view.release.has(Feature::JobAttempts) && job.set.slots.iter().any(|slot| !slot.has_ended() || has_lost_a_pod(slot))
+    job.set.slots.iter().any(|slot| !slot.has_ended() || has_lost_a_pod(slot))
 }
 
 /// When a Job's deadline began to count, which is noted on it. Its own stamp may be from a clock that is days off, so that counts only
@@ -195,9 +194,7 @@ fn may_have_stopping_pods(view: &View, job: Job<'_>) -> bool {
 fn start_ms(builder: &mut PlanBuilder<'_>, job: Job<'_>) -> u64 {
     let view = builder.view;
     let spec = job.spec;
-    if !view.release.has(Feature::ConfirmedJobStart)
-        || spec.start.is_some_and(|start| start.is_confirmed || !view.quorate)
-    {
+    if spec.start.is_some_and(|start| start.is_confirmed || !view.quorate) {
         return spec.since_ms;
     }
     let is_fresh = spec.since_ms.abs_diff(view.reference_ms) <= MAX_CLOCK_AHEAD_MS;

@@ -5,7 +5,6 @@ use skein_model::objects::owner::OWNERS_LEAF;
 use skein_model::objects::terminating::CLAIM_PROTECTION;
 use skein_model::objects::volume_claim::revival::Awaited;
 use skein_model::objects::volume_claim::{Flag, VOLUME_CLAIM_KIND};
-use skein_model::release::Feature;
 
 use super::StatefulSet;
 use crate::controllers::Step;
@@ -79,8 +78,7 @@ impl StatefulSet<'_> {
                 if goes != is_flagged && (has_pod || is_flagged) {
                     builder.objects.push(edit(Flag::ScaledDown.set(goes)));
                 } else if is_flagged && !has_pod && !self.lingering.contains(&ordinal) {
-                    let protection = view.release.has(Feature::ClaimProtection).then_some(CLAIM_PROTECTION);
-                    builder.delete(&known.key, known.claim.deletion.request(protection, view.now.wall_ms));
+                    builder.delete(&known.key, known.claim.deletion.request(Some(CLAIM_PROTECTION), view.now.wall_ms));
                 }
             }
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar};
+use skein_model::release::{Cutover, Cutovers};
 use skein_model::status::Phase;
 
 use super::world::World;
@@ -164,7 +165,7 @@ fn nothing_is_made_up_for_a_time_before_the_cluster_could_run_it() {
         reconcile(view, &mut ControllerState::default()).items.iter().any(is_job)
     };
     assert!(makes_a_job(&view));
-    view.release = crate::view::Release::new(view.release.number, |_| view.now.wall_ms);
+    view.cutovers = Cutovers::default().with(Cutover::CronSchedules, view.now.wall_ms);
     assert!(!makes_a_job(&view));
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
+use skein_model::release::{Cutover, Cutovers};
 use skein_model::slot;
 use skein_model::status::{Bid, Phase};
 
@@ -327,7 +328,7 @@ fn a_taint_deletes_pods_without_an_owner_when_their_toleration_ends() {
     let taints = json!([{"key": "a", "effect": "NoExecute"}]);
     world.edit(&node, &[Edit::set("spec.taints", Scalar::Json(taints.to_string().into()))]);
     let mut upgraded = world.view();
-    upgraded.release = crate::view::Release::new(upgraded.release.number, |_| world.now.wall_ms + 1000);
+    upgraded.cutovers = Cutovers::default().with(Cutover::TaintEviction, world.now.wall_ms + 1000);
     assert!(crate::controllers::reconcile(&upgraded, &mut Default::default()).writes_nothing(), "older pods stay");
     for (seconds, left) in [(4, [false, true, true]), (2, [false, false, true])] {
         world.pass(Duration::from_secs(seconds));
@@ -359,10 +360,10 @@ fn only_a_quorate_leader_evicts_a_new_pod_from_a_lost_node_and_by_default_none_w
     let evicts =
         |view: &crate::view::View| !crate::controllers::reconcile(view, &mut Default::default()).writes_nothing();
     let view = crate::view::View { quorate: true, ..world.view() };
-    let upgraded = crate::view::Release::new(view.release.number, |_| world.now.wall_ms);
+    let upgraded = Cutovers::default().with(Cutover::LostNodeEviction, world.now.wall_ms);
     assert!(evicts(&view));
     assert!(!evicts(&crate::view::View { quorate: false, ..view.clone() }));
-    assert!(!evicts(&crate::view::View { release: upgraded, ..view }));
+    assert!(!evicts(&crate::view::View { cutovers: upgraded, ..view }));
     for (tens_of_seconds, left) in [(29, [true, true, false, true]), (1, [false, true, false, true])] {
         // After a longer step the leader would think that it had slept.
         for _ in 0..tens_of_seconds {

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use skein_crdt_state::{Edit, ObjectKey, Scalar};
+use skein_model::release::{Cutover, Cutovers};
 
 use super::world::{World, deployment};
 use crate::controllers::{ControllerState, explain_workload, reconcile};
@@ -29,7 +30,7 @@ fn it_keeps_as_many_pods_as_it_asks_for() {
 fn one_from_before_the_upgrade_starts_nothing_and_says_so() {
     let (mut world, key) = created();
     let mut view = world.view();
-    view.release = crate::view::Release::new(view.release.number, |_| world.now.wall_ms + 1000);
+    view.cutovers = Cutovers::default().with(Cutover::ReplicationControllers, world.now.wall_ms + 1000);
     assert!(reconcile(&view, &mut ControllerState::default()).writes_nothing());
     assert!(explain_workload(&view, &key).concat().contains("create it again"));
 }

@@ -13,13 +13,13 @@ use skein_crdt_state::{
 };
 use skein_gossip::{Instant, Keypair, NodeId, Now};
 use skein_model::reachability::Reachability;
-use skein_model::release::{Features, SUPPORTED_RELEASE};
+use skein_model::release::{Cutover, Cutovers};
 use skein_model::runtime::Capacity;
 use skein_model::slot::pod_name;
 use skein_model::status::{Bid, ContainerStatus, Event, NodeStatus, Phase, PodStatus};
 
 use crate::controllers::{ControllerState, Host, Plan, Step, own_pod, reconcile, roll_back};
-use crate::view::{Availability, Component, PodView, Release, View, ViewCache};
+use crate::view::{Availability, Component, PodView, View, ViewCache};
 
 const NONCE: [u8; 32] = [7; 32];
 
@@ -33,6 +33,7 @@ pub(crate) struct World {
     pub(crate) log: Vec<Arc<Envelope>>,
     pub(crate) events: Vec<Event>,
     pub(crate) unschedulable: BTreeMap<String, String>,
+    pub(crate) cutovers: Cutovers,
     cache: ViewCache,
     notes: ControllerState,
     numbers: BTreeMap<(NodeId, u64), u64>,
@@ -82,6 +83,7 @@ impl World {
             log: Vec::new(),
             events: Vec::new(),
             unschedulable: BTreeMap::new(),
+            cutovers: Cutovers::default(),
             cache: ViewCache::default(),
             notes: ControllerState::default(),
             numbers: BTreeMap::new(),
@@ -119,6 +121,7 @@ impl World {
             log: self.log.clone(),
             events: Vec::new(),
             unschedulable: BTreeMap::new(),
+            cutovers: Cutovers::default(),
             cache: ViewCache::default(),
             notes: ControllerState::default(),
             numbers: self.numbers.clone(),
@@ -251,6 +254,12 @@ impl World {
         self.touch();
     }
 
+    /// The cluster switches to the release of a rule. All objects so far are older.
+    pub(crate) fn cut_over(&mut self, rule: Cutover) {
+        self.pass(Duration::from_secs(1));
+        self.cutovers = self.cutovers.with(rule, self.now.wall_ms);
+    }
+
     pub(crate) fn component(&self) -> Component {
         Component {
             reachability: Reachability::default(),
@@ -262,7 +271,7 @@ impl World {
             last_contact: self.contact.clone(),
             seen_24h: self.store.members().active().clone(),
             quorate: 2 * self.here.len() >= self.store.members().active().len(),
-            release: Release::new(SUPPORTED_RELEASE, |_| 0),
+            cutovers: self.cutovers,
         }
     }
 
@@ -407,14 +416,7 @@ impl World {
         for n in (0..self.keys.len()).filter(|n| self.here.contains(&self.keys[*n].node_id())).collect::<Vec<_>>() {
             let name = format!("n{n}");
             let labels: BTreeMap<String, String> = [("number".to_owned(), n.to_string())].into();
-            let host = Host {
-                id: self.id(n),
-                name: &name,
-                labels: &labels,
-                taints: &[],
-                wall_ms: self.now.wall_ms,
-                features: Features::SUPPORTED,
-            };
+            let host = Host { id: self.id(n), name: &name, labels: &labels, taints: &[], wall_ms: self.now.wall_ms };
             for workload in &workloads {
                 let (steps, _) = own_pod(&self.store, workload, &host, false);
                 wrote |= !steps.is_empty();

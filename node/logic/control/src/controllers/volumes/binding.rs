@@ -6,7 +6,7 @@ use skein_gossip::NodeId;
 use skein_model::objects::DAEMON_SET_KIND;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::volume_claim::{Flag, VolumeClaim, note_network_claims};
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_model::volume_replicas::{DEFAULT_COUNT, Note, Volume};
 
 use super::Volumes;
@@ -78,8 +78,8 @@ impl<'v> Volumes<'v> {
 
     /// Lets a claim have a folder if the provisioner of its class gives folders. Claims from before that was so keep waiting.
     fn note_local(&self, known: &VolumeClaimView) -> Option<Step> {
-        let (claim, release) = (&known.claim, self.view.release);
-        let is_new = release.had_at(Feature::LocalClasses, claim.born.millis());
+        let claim = &known.claim;
+        let is_new = self.view.cutovers.applies(Cutover::LocalClasses, claim.born.millis());
         let is_local = self.view.policies.classes.get(claim.request.class.as_deref()).is_local;
         let is_due = is_local && is_new && !claim.is_local && !claim.refusal.is_empty() && self.needs_new_volume(known);
         is_due.then(|| Step::Edit { key: known.key.clone(), edits: vec![Flag::Local.set(true)] })
@@ -127,13 +127,6 @@ impl<'v> Volumes<'v> {
         let mut matching = self.matching(known);
         if matching.is_empty() {
             return self.why_no_folder(known).map_or(Ok(matching), Err);
-        }
-        let is_new = |volume: &&PersistentVolume| volume.is_of_driver && volume.is_on_network();
-        if !self.view.release.has(Feature::CsiVolumes) {
-            matching.retain(|volume| !is_new(volume));
-        }
-        if !self.view.release.has(Feature::PersistentVolumes) || matching.is_empty() {
-            return Err("PersistentVolumes are bound once all nodes are upgraded".to_owned());
         }
         matching.sort_by_key(|volume| volume.rank());
         Ok(matching)

@@ -17,7 +17,6 @@ use skein_model::objects::home::FolderState;
 use skein_model::objects::persistent_volume::PersistentVolume;
 use skein_model::objects::terminating::{CLAIM_PROTECTION, VOLUME_PROTECTION};
 use skein_model::objects::volume_claim::{VOLUME_KIND, VolumeClaim, volume_name};
-use skein_model::release::Feature;
 use skein_model::volume_replicas::{Record, SNAPSHOT_KIND, Volume};
 use skein_values::kind::SYSTEM_NAMESPACE;
 
@@ -92,7 +91,7 @@ fn retain(builder: &mut PlanBuilder<'_>, known: &VolumeClaimView, is_ending: boo
     let Some(volume) = retained(view, known) else {
         let should = claim.is_retained || view.policies.classes.get(claim.request.class.as_deref()).retains;
         let has_own_data = claim.volume.is_none() && (claim.node.is_some() || copied.is_some());
-        if !should || !has_own_data || !view.release.has(Feature::RetainedVolumes) {
+        if !should || !has_own_data {
             return true;
         }
         let name = NameKey::root(&Kind::new(VOLUME_KIND), &volume_name(&known.key, &view.cluster));

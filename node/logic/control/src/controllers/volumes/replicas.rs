@@ -8,7 +8,6 @@ use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
 use skein_model::fitness::Part;
 use skein_model::objects::DAEMON_SET_KIND;
-use skein_model::release::Feature;
 use skein_model::volume_replicas::{Note, Record, Source, Volume, note_copied_claims};
 
 use super::Volumes;
@@ -29,7 +28,7 @@ impl<'v> Volumes<'v> {
     /// Notes which claims and workloads are replicated, and where copies should be. Only a majority can act on that.
     pub(super) fn reconcile_copies(&self) -> Vec<Step> {
         let view = self.view;
-        if !view.quorate || !view.release.has(Feature::ReplicatedVolumes) {
+        if !view.quorate {
             return Vec::new();
         }
         let note = |key: &ObjectKey, note: Note| Step::Edit { key: key.clone(), edits: vec![note.edit()] };
@@ -257,7 +256,7 @@ impl<'v> Volumes<'v> {
         let mut sentences: Vec<String> = record.members.iter().map(state).collect();
         sentences.sort_unstable();
         sentences.insert(0, primary);
-        if record.in_use && !record.is_replica_fenced && view.release.has(Feature::ReplicaFencing) {
+        if record.in_use && !record.is_replica_fenced {
             sentences.push(format!(
                 "Its pods need a lease, and are killed after 10 s without a majority. That ends with its next mount, unless `skein doctor` \
                  on {} says that pods cannot be frozen there.",

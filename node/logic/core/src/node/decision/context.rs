@@ -19,8 +19,6 @@ use crate::node::{Peers, Wait};
 pub(in crate::node) struct Context<'a> {
     pub(in crate::node) me: NodeId,
     pub(in crate::node) cluster: ClusterId,
-    /// The release that this node supports.
-    pub(in crate::node) speaks: u32,
     /// The request that this node's departure answers, once it is signed.
     pub(in crate::node) leave_request: Option<RequestId>,
     pub(in crate::node) peers: &'a Peers,
@@ -41,7 +39,6 @@ impl Context<'_> {
     pub(super) fn writer(&mut self) -> Writer<'_> {
         Writer {
             me: self.me,
-            speaks: self.speaks,
             outbox: self.outbox,
             durable: self.durable,
             store: self.store,

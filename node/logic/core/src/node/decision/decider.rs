@@ -69,7 +69,7 @@ struct QuorumRead {
     until: Instant,
 }
 
-/// A peer's request and its timestamp, which earlier releases do not send.
+/// A peer's request and its timestamp, if it has one.
 fn read_request(bytes: &[u8]) -> Option<(WriteRequest, Option<Hlc>)> {
     let (request, rest) = postcard::take_from_bytes::<WriteRequest>(bytes).ok()?;
     Some((request, postcard::from_bytes::<Hlc>(rest).ok()))

@@ -141,8 +141,6 @@ impl Node {
             format!("the way{blocked} by a route to {route} on {from}, such as a VPN's")
         } else if far.contains_key(peer) {
             format!("every path{blocked}, even the stream of their link")
-        } else if !far.is_empty() && self.paths_of(peer).is_none() {
-            format!("UDP {port}{blocked} (if a NAT lies between them, upgrade {to})")
         } else {
             format!("UDP {port}{blocked}")
         }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use skein_gossip::{NodeId, Now};
 use skein_model::reachability::Pair;
-use skein_model::release::Feature;
 use skein_model::status::NodeStatus;
 use skein_netplan::endpoints::Obstacle;
 use skein_netplan::exposure::{Exposure, Owner};
@@ -91,17 +90,15 @@ impl Node {
         self.reachability().between(&self.me, peer).tunnel.loss_percent > 0
     }
 
-    /// `None` while some nodes would not rank themselves.
-    pub(super) fn connectivity(&self) -> Option<Connectivity> {
+    pub(super) fn connectivity(&self) -> Connectivity {
         let lossy = self.peers.alive.iter().filter(|peer| self.is_lossy(peer)).count();
         // A node that hears nobody doubts itself first, so the probes know sooner than the failure detector.
         let reached =
             self.peers.alive.iter().filter(|peer| !self.links.tunnels().get(*peer).is_some_and(|it| it.is_silent));
-        self.can_use(Feature::Detours).then(|| Connectivity {
+        Connectivity {
             lacks_majority: !self.leadership().quorate && !self.election.is_quorum(reached),
             has_lossy_link: lossy > 1 && 2 * lossy > self.peers.alive.len(),
-            follows_pods: self.can_use(Feature::AddressesFollowPods),
-        })
+        }
     }
 
     /// Keeps packets as small as the links take them.

@@ -9,12 +9,12 @@ use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
 use skein_gossip::{NodeId, Now};
 use skein_model::objects::NAMESPACE_KIND;
 use skein_model::reachability::Duplicate;
-use skein_model::release::Feature;
+use skein_model::release::Cutover;
 use skein_model::rendered::ApiRef;
 use skein_netplan::arp::ArpState;
 use skein_netplan::endpoints::NameIn;
 use skein_netplan::exposure::{Exposure, NodePort, Notes, ports_of_ingress};
-use skein_netplan::lan::{self, API_PORT, OwnAddress, Settings, SettingsError};
+use skein_netplan::lan::{self, API_PORT, OwnAddress, Settings};
 use skein_netplan::planner::{Host, Observed, Older};
 use skein_netplan::service::{SERVICE_KIND, ServiceSpec, ServiceType};
 use skein_netplan::visits;
@@ -42,15 +42,11 @@ impl Node {
 
     pub(super) fn exposure(&self, balancers: &[(NameIn, &ServiceSpec)]) -> Exposure {
         let ports = self.served_ingresses().into_iter().flat_map(|(_, _, ingress)| ports_of_ingress(ingress));
-        let is_early = !self.features().has(Feature::LanAddresses);
-        let mut settings =
-            Settings::stored(&self.store).map(|read| if is_early { Err(SettingsError::TooEarly) } else { read });
-        if let Some(Ok(settings)) = settings.as_mut().filter(|_| self.features().has(Feature::ProjectAddresses)) {
+        let mut settings = Settings::stored(&self.store);
+        if let Some(Ok(settings)) = &mut settings {
             settings.remembered = lan::remembered_addresses(&self.store);
         }
-        let mut exposure = Exposure::of(balancers, ports.collect(), settings);
-        exposure.lan.api.take_if(|_| !self.features().has(Feature::ApiAddress));
-        exposure
+        Exposure::of(balancers, ports.collect(), settings)
     }
 
     /// The Services behind the Ingress's address.
@@ -102,24 +98,25 @@ impl Node {
         }
     }
 
-    pub(super) fn older(&self) -> Older {
-        let since_s = self.feature_since_ms(Feature::LocalhostPorts) / 1000;
-        let is_older = |name: &NameIn| {
-            let pod = ApiRef { kind: Kind::new(POD_KIND), namespace: name.0.clone(), name: name.1.clone() };
-            let created = self.projection.get(&pod).and_then(|pod| pod.value["metadata"]["creationTimestamp"].as_str());
-            created.and_then(parse_rfc3339).is_some_and(|created_ms| created_ms / 1000 < since_s)
-        };
-        let pods = self.agent.attached().filter(|pod| !pod.host_ports.is_empty() && is_older(&pod.name));
+    /// Whether a pod is so old that its host ports take localhost too.
+    pub(in crate::node) fn keeps_localhost(&self, name: &NameIn) -> bool {
+        let pod = ApiRef { kind: Kind::new(POD_KIND), namespace: name.0.clone(), name: name.1.clone() };
+        let created = self.projection.get(&pod).and_then(|pod| pod.value["metadata"]["creationTimestamp"].as_str());
+        // The timestamp is rounded down to a second, so a pod from the second of the cutover counts as new.
+        created.and_then(parse_rfc3339).is_some_and(|ms| !self.cutovers().applies(Cutover::LocalhostPorts, ms + 999))
+    }
+
+    pub(in crate::node) fn older(&self) -> Older {
+        let pods = self.agent.attached().filter(|pod| !pod.host_ports.is_empty() && self.keeps_localhost(&pod.name));
         Older {
             host_ports: pods.flat_map(|pod| pod.host_ports).map(|port| (port.protocol, port.port)).collect(),
-            policies: self.written_before(Feature::ProxyEgress, POLICY_KIND),
+            policies: self.written_before(Cutover::ProxyEgress, POLICY_KIND),
         }
     }
 
-    /// Not before all nodes know the mark: one that does not would give the Service a port, and take it away at its upgrade.
     pub(super) fn mark_service(&self, name: &NameIn, before: Option<&Value>, service: &mut Value) {
         let is_balancer = |service: &Value| service["spec"]["type"] == "LoadBalancer";
-        if self.features().has(Feature::LanAddresses) && (is_balancer(service) || before.is_some_and(is_balancer)) {
+        if is_balancer(service) || before.is_some_and(is_balancer) {
             self.exposure(&self.balancers()).mark(name, before, service);
         }
     }
@@ -150,7 +147,7 @@ impl Node {
     pub(super) fn note_exposure(&mut self, now: Now) {
         let balancers = self.balancers();
         // A node that still fetches the state may lack the settings, or a port's owner.
-        if balancers.is_empty() || !self.features().has(Feature::LanAddresses) || !self.has_state() {
+        if balancers.is_empty() || !self.has_state() {
             return;
         }
         let exposure = self.exposure(&balancers);
@@ -168,9 +165,7 @@ impl Node {
                 self.push(&envelopes);
             }
         }
-        if self.features().has(Feature::ProjectAddresses) {
-            self.remember_project_addresses(now, &exposure);
-        }
+        self.remember_project_addresses(now, &exposure);
     }
 
     /// Notes each project's address in its namespace. An address that was given to another project is forgotten.

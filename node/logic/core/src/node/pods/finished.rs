@@ -5,7 +5,6 @@ use skein_gossip::Now;
 use skein_history::undo::FINISHED_NOTE;
 use skein_model::objects::POD_KIND;
 use skein_model::objects::job::JobSpec;
-use skein_model::release::Feature;
 use skein_model::slot::attempts::{Removal, is_of_job};
 use skein_model::slot::past::{Attempt, Ended, Meaning, Past};
 use skein_model::slot::{self, pod_uid};
@@ -33,17 +32,14 @@ impl Node {
     fn finished_note(&self, pod: &ObjectState, status: &PodStatus) -> Option<Edit> {
         let is_due =
             pod.key().kind().as_str() == POD_KIND && status.stopping_since_ms == 0 && pod.get(FINISHED_NOTE).is_none();
-        (is_due && self.can_use(Feature::FinishedPods)).then(|| Edit::set(FINISHED_NOTE, Scalar::Bool(true)))
+        is_due.then(|| Edit::set(FINISHED_NOTE, Scalar::Bool(true)))
     }
 
     /// The success of a Job's pod that has lost its slot: it was given up while this node was away, or deleted just as it finished. A
     /// leader looks only at the slot's own pod, and would have the work done again.
     fn late_success(&self, slot: &ObjectState, uid: &str, status: &PodStatus) -> Option<Edit> {
         let past = Past::of(slot);
-        if status.phase != Phase::Succeeded
-            || past.as_ref().is_some_and(Past::is_done)
-            || !self.can_use(Feature::JobAttempts)
-        {
+        if status.phase != Phase::Succeeded || past.as_ref().is_some_and(Past::is_done) {
             return None;
         }
         let winner = slot::winner(&slot::values(slot), self.bids.on(slot.key()));

@@ -1,4 +1,4 @@
-//! The leader's part in the identity of pods: a placed pod keeps what it was given while it waited, and a lost one gives up its name.
+//! Frees the name of a deleted pod on a lost node.
 //!
 //! A deleted pod keeps its name until its node has stopped it, since programs rely on one name being one writer. A node that is lost
 //! never says so. The leader then frees the name if the pod can no longer write anything that a successor would use:
@@ -13,12 +13,9 @@ use serde_json::Value;
 use skein_control::controllers::{MAX_WRITES, Step};
 use skein_control::view::View;
 use skein_crdt_state::{Kind, ObjectKey};
-use skein_gossip::Now;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::volume_claim::VOLUME_CLAIM_KIND;
-use skein_model::release::Feature;
 use skein_model::request::{WriteOp, grace};
-use skein_model::slot::{self, SLOT_KIND, own, pod_name, pod_uid};
 use skein_model::terminating_pod;
 use skein_values::json::elements;
 
@@ -30,7 +27,7 @@ const FENCED_AFTER: Duration = Duration::from_secs(15);
 impl Node {
     /// The writes that free the names of deleted ownerless pods on lost nodes, as a forced deletion does.
     pub(in crate::node) fn free_names(&self, view: &View) -> Vec<Step> {
-        if !view.quorate || !self.can_use(Feature::LostNodeEviction) {
+        if !view.quorate {
             return Vec::new();
         }
         let lost =
@@ -67,39 +64,5 @@ impl Node {
             && !needs.keeps_data
             && !elements(&spec["volumes"]).any(is_unfenced)
             && needs.volume_claims.iter().all(is_replicated)
-    }
-
-    /// The uid of a slot's pod, if that waits for a node, has metadata of its own, and gets another uid when it is placed.
-    pub(in crate::node) fn waiting_pod_with_metadata(&self, slot: &ObjectKey) -> Option<String> {
-        if self.can_use(Feature::PodIdentity) {
-            return None;
-        }
-        let object =
-            self.store.object(slot).filter(|object| slot.kind().as_str() == SLOT_KIND && own::has_any(object))?;
-        let values = slot::values(object);
-        let first = values.iter().min_by_key(|value| (value.stamp, value.write))?;
-        values
-            .iter()
-            .all(|value| value.placement.node.is_none())
-            .then(|| pod_uid(&self.config.cluster, slot, &first.write))
-    }
-
-    /// Hands the metadata of the pod that waited to the one that was just placed, which has another uid.
-    pub(in crate::node) fn keep_metadata(&mut self, now: Now, slot: &ObjectKey, waited: &str) {
-        const MESSAGE: &str = "controller\tsystem:leader";
-        let Some(object) = self.store.object(slot).cloned() else { return };
-        let Some(placed) = slot::winner(&slot::values(&object), &[]) else { return };
-        let uid = pod_uid(&self.config.cluster, slot, &placed.write);
-        let mut envelopes = self.edit_own(now, slot, &own::moved(&object, waited, &uid), MESSAGE);
-        let record = terminating_pod::name(slot, waited).and_then(|name| self.store.current_incarnation(&name));
-        let pod = record.as_ref().and_then(|record| terminating_pod::pod_of(&self.store, self.store.object(record)?));
-        if let (Some(record), Some(mut pod), Some(name)) = (record, pod, terminating_pod::name(slot, &uid)) {
-            pod["metadata"]["name"] = pod_name(&self.config.cluster, slot, &placed.write).into();
-            pod["metadata"]["uid"] = uid.into();
-            let key = self.store.next_incarnation(&name);
-            envelopes.extend(self.edit_own(now, &key, &terminating_pod::edits(slot, &pod), MESSAGE));
-            envelopes.extend(self.store.delete(now, &record));
-        }
-        self.push(&envelopes);
     }
 }

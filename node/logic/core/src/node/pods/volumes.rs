@@ -12,7 +12,6 @@ use skein_model::objects::source::{SourceData, SourceKind, SourceName};
 use skein_model::objects::volume_claim::{
     self, VOLUME_CLAIM_KIND, VOLUME_KIND, VOLUME_PREFIX, VOLUMES_FOLDER, VolumeClaim, claim_of,
 };
-use skein_model::release::Feature;
 use skein_model::runtime::storage::{Marker, SmbLogin};
 use skein_model::status::Event;
 use skein_model::volume_replicas::Usage;
@@ -112,10 +111,8 @@ impl Node {
                 if is_volume { self.store.object(key).and_then(|it| persistent_volume::claim_of(it)) } else { None };
             usage.of(claim.as_ref().unwrap_or(key)) == Usage::Unused
         };
-        // An earlier release would run pods without taking back the note that the folder is idle.
-        let may_be_idle = self.features().has(Feature::EmptiedFolders);
         let own = |home: Home| OwnFolder {
-            is_idle: may_be_idle && home.is_provisioned() && is_unused(&home.key),
+            is_idle: home.is_provisioned() && is_unused(&home.key),
             marker: home.marker(&self.config.cluster),
             is_reclaimed: home.is_provisioned() && self.reclaims(&home.key).is_some(),
             home,
@@ -125,7 +122,7 @@ impl Node {
 
     /// Notes whether one of [`Node::own_folders`] is missing. One that a node of this name has left behind becomes this node's.
     pub fn note_folder(&mut self, now: Now, home: &Home, is_missing: bool) {
-        let may_write = self.catch_up.done && !self.departure.has_left() && self.features().has(Feature::LostClaims);
+        let may_write = self.catch_up.done && !self.departure.has_left();
         let current = self.store.object(&home.key).and_then(|object| Home::read(&self.store, object));
         let edit = match home.node == self.me {
             _ if !may_write || current.as_ref() != Some(home) => return,

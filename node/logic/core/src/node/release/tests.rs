@@ -1,29 +1,105 @@
-//! When a cluster agrees on a release.
+//! When a cluster switches to a release, and how the state of an older cluster gets its cutovers.
 #![allow(clippy::unwrap_used)]
-use super::super::fixture::{config, keys, now};
-use skein_model::release::SUPPORTED_RELEASE;
-use skein_netplan::ingress::INGRESS_KIND;
 
-use super::super::{Effect, Input, NodeConfig, founding_row};
+use std::sync::Arc;
+
+use skein_crdt_state::{Edit, Envelope, Scalar, Store};
+use skein_model::consistency::Consistency;
+use skein_model::release::SUPPORTED_RELEASE;
+use skein_model::request::WriteOp;
+use skein_netplan::ingress::INGRESS_KIND;
+use skein_netplan::policy::POLICY_KIND;
+
+use super::super::fixture::{NONCE, config, keys, now};
+use super::super::{Input, NodeConfig, founding_row, meta};
 use super::*;
 
-/// A founder of the first release that leads, and one more member.
-fn founder_of_the_first_release() -> Node {
-    let config = NodeConfig { speaks: FIRST, ..config(0) };
-    let rows = vec![founding_row(config.cluster)];
-    let mut node = Node::start(config, now(0), rows).unwrap().0;
-    node.store.admit(now(0), keys(1).node_id(), "n1", [0; 32]);
-    node.handle(now(0), Input::Timeout);
+/// When the daemon of this release starts on an older cluster's disk.
+const UPGRADE_MS: u64 = 100_000;
+
+fn record_key() -> ObjectKey {
+    record::name().with_incarnation(1)
+}
+
+fn in_default(kind: &str, name: &str) -> ObjectKey {
+    ObjectKey::root(&Kind::new("Namespace"), "default", 1).child(&Kind::new(kind), name, 1)
+}
+
+fn empty_store(n: u16) -> Store {
+    let NodeConfig { keys, cluster, keyring, merge_cache, layout, .. } = config(n);
+    let layout_version = layout.version();
+    Store::new(
+        skein_crdt_state::Identity { keys, cluster, boot: 1, nonce: n.into(), layout_version, keyring },
+        merge_cache,
+    )
+}
+
+/// The state of a cluster of two that 0.1 has created, and the messages that made it.
+fn first_release_state() -> (Store, Vec<Arc<Envelope>>) {
+    let mut store = empty_store(0);
+    let mut log = vec![store.found(now(0), NONCE, "n0"), store.admit(now(0), keys(1).node_id(), "n1", [0; 32])];
+    let namespace = ObjectKey::root(&Kind::new("Namespace"), "default", 1);
+    log.extend(store.edit(now(0), &namespace, &[Edit::set("metadata.labels.a", Scalar::str("b"))], "m").unwrap());
+    (store, log)
+}
+
+/// Switches as releases up to 0.6 did, which recorded only the times of earlier switches.
+fn switch_as_before(store: &mut Store, at_ms: u64, release: i64, earlier: &[(u32, u64)]) -> Vec<Arc<Envelope>> {
+    let mut edits = vec![Edit::set("spec.speaks", Scalar::Int(release))];
+    for (release, ms) in earlier {
+        edits.push(Edit::set(&format!("spec.since{release}"), Scalar::Int(now(*ms).wall_ms.cast_signed())));
+    }
+    store.edit(now(at_ms), &record_key(), &edits, "m").unwrap()
+}
+
+fn write(store: &mut Store, at_ms: u64, key: &ObjectKey) {
+    store.edit(now(at_ms), key, &[Edit::set("metadata.labels.at", Scalar::str(&at_ms.to_string()))], "m\tu").unwrap();
+}
+
+/// Lets time pass, with a disk that takes everything.
+fn pass(node: &mut Node, from_ms: u64, seconds: u64) {
+    for tenth in 1..=10 * seconds {
+        let at = now(from_ms + 100 * tenth);
+        node.handle(at, Input::Timeout);
+        while let Some(effect) = node.poll_effect() {
+            if let Effect::Persist { batch, .. } = effect {
+                node.handle(at, Input::Persisted(batch));
+            }
+        }
+    }
+}
+
+/// Starts this release on the disk of a store. The other member is off, so there is no majority.
+fn start_on(mut store: Store) -> Node {
+    let records = store.drain_records().into_iter().chain([meta::boot_row(1)]);
+    let rows = records.filter_map(|row| Some((row.table.to_owned(), row.key.to_vec(), row.value?.to_vec())));
+    Node::start(NodeConfig { serves_api: true, ..config(0) }, now(UPGRADE_MS), rows.collect()).unwrap().0
+}
+
+fn upgraded(store: Store) -> Node {
+    let mut node = start_on(store);
+    pass(&mut node, UPGRADE_MS, 4);
     node
 }
 
-fn report_release(node: &mut Node, speaks: u32) {
-    let status = NodeStatus { name: "n1".into(), speaks, ..NodeStatus::default() };
-    node.check_release_of(now(0), keys(1).node_id(), &status);
+/// The times of the switches to 0.2 up to 0.6, since the test began.
+fn switch_times(store: &Store) -> [u64; 5] {
+    let rules = [
+        Cutover::CronSchedules,
+        Cutover::Adoption,
+        Cutover::PodMetadata,
+        Cutover::TemplateFinalizers,
+        Cutover::HttpsBackendPorts,
+    ];
+    rules.map(|rule| Cutovers::read(store).since_ms(rule) - now(0).wall_ms)
+}
+
+fn founder() -> Node {
+    Node::start(config(0), now(0), vec![founding_row(config(0).cluster)]).unwrap().0
 }
 
 #[test]
-fn the_status_of_an_earlier_release_parses_as_supporting_nothing_new() {
+fn a_stored_status_without_its_trailing_fields_is_read() {
     let status = NodeStatus { name: "n".into(), speaks: 7, ..NodeStatus::default() };
     let body = postcard::to_stdvec(&status).unwrap();
     assert_eq!(postcard::from_bytes::<NodeStatus>(&body).unwrap(), status);
@@ -34,23 +110,88 @@ fn the_status_of_an_earlier_release_parses_as_supporting_nothing_new() {
 }
 
 #[test]
-fn a_new_cluster_begins_with_all_that_its_founder_understands_and_one_of_before_with_nothing_new() {
-    let rows = vec![founding_row(config(0).cluster)];
-    assert_eq!(Node::start(config(0), now(0), rows).unwrap().0.release(), SUPPORTED_RELEASE);
-    let node = founder_of_the_first_release();
-    assert!(node.release() == FIRST && !writes_snapshots(node.config.speaks, &node.store));
+fn a_new_cluster_has_this_release_and_no_old_objects() {
+    let node = founder();
+    assert_eq!((node.release(), node.cutovers()), (SUPPORTED_RELEASE, Cutovers::default()));
+    assert_eq!(node.store.object(&record_key()).unwrap().changes().len(), 1);
+}
+
+#[test]
+fn a_node_without_a_majority_records_the_previous_release() {
+    let mut node = start_on(first_release_state().0);
+    assert_eq!((node.release(), node.cutovers().since_ms(Cutover::Adoption)), (1, u64::MAX), "it waits for its peer");
+    pass(&mut node, UPGRADE_MS, 10);
+    assert!(!node.leadership().quorate);
+    assert_eq!((node.release(), switch_times(&node.store)), (PREVIOUS_RELEASE, [UPGRADE_MS + 3000; 5]));
+    assert_eq!(node.store.object(&record_key()).unwrap().changes().len(), 1);
+}
+
+#[test]
+fn earlier_switches_keep_their_times() {
+    let (mut store, _) = first_release_state();
+    switch_as_before(&mut store, 200, 2, &[]);
+    switch_as_before(&mut store, 400, 4, &[(2, 200)]);
+    let mut node = upgraded(store);
+    let expected = [200, 400, 400, UPGRADE_MS + 3000, UPGRADE_MS + 3000];
+    assert_eq!(switch_times(&node.store), expected);
+    node.switch_to(now(2 * UPGRADE_MS), SUPPORTED_RELEASE);
+    assert_eq!((node.release(), switch_times(&node.store)), (SUPPORTED_RELEASE, expected));
+}
+
+#[test]
+fn a_node_that_missed_a_switch_does_not_move_its_time() {
+    let (mut store, mut log) = first_release_state();
+    log.extend(switch_as_before(&mut store, 500, 5, &[]));
+    let mut peer = empty_store(1);
+    log.iter().for_each(|envelope| drop(peer.receive(now(500), envelope)));
+    let missed = switch_as_before(&mut peer, 600, 6, &[(2, 500), (3, 500), (4, 500), (5, 500)]);
+    let mut node = upgraded(store);
+    assert_eq!(switch_times(&node.store)[4], UPGRADE_MS + 3000);
+    missed.iter().for_each(|envelope| drop(node.store.receive(now(2 * UPGRADE_MS), envelope)));
+    assert_eq!(switch_times(&node.store), [500, 500, 500, 500, 600]);
+    pass(&mut node, 2 * UPGRADE_MS, 1);
+    let winner = node.store.object(&record_key()).unwrap().get("spec.since6").and_then(Scalar::as_int);
+    assert_eq!(winner, Some(now(600).wall_ms.cast_signed()), "0.6 reads only the winner");
+    assert_eq!(switch_times(&node.store), [500, 500, 500, 500, 600]);
+}
+
+#[test]
+fn of_concurrent_records_the_earliest_time_and_the_largest_size_count() {
+    let (mut first, log) = first_release_state();
+    let mut second = empty_store(1);
+    log.iter().for_each(|envelope| drop(second.receive(now(0), envelope)));
+    write(&mut first, 0, &in_default("ConfigMap", "only-here"));
+    let size = first.field_bytes() as u64;
+    let mut changes = Vec::new();
+    for (store, at_ms) in [(&mut first, 1000), (&mut second, 2000)] {
+        let edits = ReleaseRecord::read(store).switch_edits(PREVIOUS_RELEASE, now(at_ms).wall_ms);
+        changes.extend(store.edit(now(at_ms), &record_key(), &edits, "m").unwrap());
+    }
+    for store in [&mut first, &mut second] {
+        changes.iter().for_each(|envelope| drop(store.receive(now(2000), envelope)));
+        assert_eq!((switch_times(store), ReleaseRecord::read(store).state_bytes_at_limit()), ([1000; 5], Some(size)));
+    }
+}
+
+#[test]
+fn objects_stay_old_on_a_node_whose_clock_is_behind() {
+    let (mut store, _) = first_release_state();
+    let written_ms = 10 * UPGRADE_MS;
+    write(&mut store, written_ms, &in_default("ConfigMap", "old"));
+    assert!(!upgraded(store).cutovers().applies(Cutover::ClusterOwners, now(written_ms).wall_ms));
 }
 
 #[test]
 fn an_upgraded_cluster_gets_a_limit_above_what_it_holds() {
-    let mut node = founder_of_the_first_release();
+    let mut node = start_on(first_release_state().0);
     assert_eq!(node.state_size(), None);
-    let held = node.store.field_bytes() as i64;
-    node.raise_release(now(1), Feature::StateLimit.since());
-    let key = node.store.current_incarnation(&name()).unwrap();
-    assert_eq!(node.store.object(&key).unwrap().get(STATE_BYTES_LEAF), Some(&Scalar::Int(held)));
+    let held = node.store.field_bytes() as u64;
+    pass(&mut node, UPGRADE_MS, 4);
+    assert_eq!(ReleaseRecord::read(&node.store).state_bytes_at_limit(), Some(held));
     assert_eq!(node.state_size().unwrap().limit, 2 << 30);
-    node.store.edit(now(2), &key, &[Edit::set(STATE_BYTES_LEAF, Scalar::Int(3 << 30))], "m").unwrap();
+    let large = [Edit::set("spec.stateBytes", Scalar::Int(3 << 30))];
+    node.store.edit(now(2 * UPGRADE_MS), &record_key(), &large, "m").unwrap();
+    node.switch_to(now(2 * UPGRADE_MS), SUPPORTED_RELEASE);
     assert_eq!(node.state_size().unwrap().limit, 6 << 30);
     node.config.state_limit = Some(1);
     assert!(node.is_state_full());
@@ -58,7 +199,7 @@ fn an_upgraded_cluster_gets_a_limit_above_what_it_holds() {
 
 #[test]
 fn a_member_that_was_not_seen_for_a_week_holds_nobody_up_and_one_that_was_does() {
-    let mut node = founder_of_the_first_release();
+    let mut node = founder();
     let (member, day) = (keys(1).node_id(), 24 * 3600 * 1000);
     assert!(node.is_waited_for(now(6 * day), &member));
     assert!(!node.is_waited_for(now(8 * day), &member));
@@ -66,96 +207,98 @@ fn a_member_that_was_not_seen_for_a_week_holds_nobody_up_and_one_that_was_does()
     assert!(node.is_waited_for(now(8 * day), &member));
 }
 
-#[test]
-fn an_upgrade_keeps_earlier_features() {
-    let mut node = founder_of_the_first_release();
-    node.config.speaks = SUPPORTED_RELEASE;
-    node.raise_release(now(100), SUPPORTED_RELEASE - 1);
-    let earlier = || Feature::ALL.iter().filter(|feature| (FIRST + 1..SUPPORTED_RELEASE).contains(&feature.since()));
-    assert!(earlier().all(|feature| node.can_use(*feature)));
-    node.raise_release(now(200), SUPPORTED_RELEASE);
-    assert!(earlier().all(|feature| node.feature_since_ms(*feature) == now(100).wall_ms));
+fn outdated_events(node: &Node) -> Vec<u32> {
+    node.events.ring.iter().filter(|event| event.reason == "Outdated").map(|event| event.count).collect()
 }
 
 #[test]
-fn an_outdated_node_is_reported_once() {
-    let rows = vec![founding_row(config(0).cluster)];
-    let mut node = Node::start(config(0), now(0), rows).unwrap().0;
-    for tenth in 1..100 {
-        node.handle(now(100 * tenth), Input::Timeout);
-        while let Some(effect) = node.poll_effect() {
-            // Its vote for itself counts once it is on disk.
-            if let Effect::Persist { batch, .. } = effect {
-                node.handle(now(100 * tenth), Input::Persisted(batch));
-            }
-        }
+fn a_member_behind_the_cluster_is_reported_once() {
+    let mut node = founder();
+    pass(&mut node, 0, 10);
+    for (speaks, expected) in [(SUPPORTED_RELEASE, vec![]), (PREVIOUS_RELEASE, vec![1]), (PREVIOUS_RELEASE, vec![1])] {
+        let status = NodeStatus { name: "n1".into(), speaks, ..NodeStatus::default() };
+        node.check_release_of(now(0), keys(1).node_id(), &status);
+        assert_eq!(outdated_events(&node), expected);
     }
-    assert!(node.leadership().mine);
-    let told = |node: &Node| node.events.ring.iter().filter(|event| event.reason == "Outdated").count();
-    report_release(&mut node, SUPPORTED_RELEASE);
-    assert_eq!(told(&node), 0);
-    report_release(&mut node, 0);
-    report_release(&mut node, 0);
-    assert_eq!((told(&node), node.events.ring.last().unwrap().count), (1, 1));
 }
 
 #[test]
-fn no_history_is_dropped_before_all_understand_checkpoints_and_then_the_disk_is_closed_to_the_first_release() {
-    let mut node = founder_of_the_first_release();
-    node.config.speaks = SUPPORTED_RELEASE;
-    let key = ObjectKey::root(&Kind::new("ConfigMap"), "c", 1);
-    for value in 0..100 {
-        node.store.edit(now(0), &key, &[Edit::set("data.a", Scalar::Int(value))], "m\tu").unwrap();
+fn a_refused_member_is_listed_until_it_links() {
+    let (mut node, peer) = (upgraded(first_release_state().0), keys(1).node_id());
+    for _ in 0..2 {
+        node.handle(now(2 * UPGRADE_MS), Input::PeerOutdated(peer, "0.5.0".into()));
     }
-    let mut disk = std::collections::BTreeMap::new();
-    // The number of kept changes and the boot row's length; the first release accepts only 16 bytes.
-    let mut kept = |node: &mut Node| {
-        node.handle(now(0), Input::Timeout);
-        while let Some(effect) = node.poll_effect() {
-            let Effect::Persist { batch, records, .. } = effect else { continue };
-            disk.extend(records.iter().map(|record| ((record.table, record.key.to_vec()), record.value.clone())));
-            node.handle(now(0), Input::Persisted(batch));
-        }
-        let rows =
-            disk.iter().filter_map(|(row, value)| Some((row.0.to_owned(), row.1.clone(), value.as_ref()?.to_vec())));
-        let boot = disk[&("meta", b"boot".to_vec())].as_ref().unwrap().len();
-        ((node.store.object(&key).unwrap().changes().len(), boot), rows.collect::<Vec<_>>())
-    };
-    assert_eq!(kept(&mut node).0, (100, 16));
-    node.store.edit(now(0), &name().with_incarnation(1), &[edit(SUPPORTED_RELEASE)], "m\tu").unwrap();
-    let (compacted, rows) = kept(&mut node);
-    assert_eq!(compacted, (skein_crdt_state::checkpoint::COMPACT_AFTER + 1, 17));
-    let (mut again, damaged) = Node::start(config(0), now(0), rows).unwrap();
-    assert_eq!((kept(&mut again).0, damaged), (compacted, Vec::new()));
+    assert_eq!((node.outdated_peers().collect(), outdated_events(&node)), (vec![(peer, "0.5.0")], vec![1]));
+    node.handle(now(2 * UPGRADE_MS), Input::LinkUp(peer));
+    assert_eq!(node.outdated_peers().count(), 0);
 }
 
 #[test]
 fn the_release_and_join_tokens_are_never_compacted() {
-    for kind in [KIND, super::super::TOKEN_KIND] {
+    for kind in [record::KIND, super::super::TOKEN_KIND] {
         assert!(skein_crdt_state::checkpoint::EXEMPT_KINDS.contains(&kind));
     }
 }
 
+fn names(objects: &BTreeSet<skein_netplan::endpoints::NameIn>) -> Vec<&str> {
+    objects.iter().map(|(_, name)| &**name).collect()
+}
+
 #[test]
-fn an_ingress_is_unchanged_until_it_is_written_under_the_third_release_whatever_releases_follow() {
-    let config = NodeConfig { speaks: FIRST, serves_api: true, ..config(0) };
-    let rows = vec![founding_row(config.cluster)];
-    let mut node = Node::start(config, now(0), rows).unwrap().0;
-    let write = |node: &mut Node, ms: u32, name: &str| {
-        let key = ObjectKey::root(&Kind::new("Namespace"), "default", 1).child(&Kind::new(INGRESS_KIND), name, 1);
-        let edits = [Edit::set("spec.ingressClassName", Scalar::str(&format!("class-{ms}")))];
-        node.store.edit(now(ms.into()), &key, &edits, "m\tu").unwrap();
-        node.handle(now(ms.into()), Input::Timeout);
-        while node.poll_effect().is_some() {}
-        node.unchanged_ingresses().since_annotations.iter().map(|(_, name)| name.to_string()).collect::<Vec<_>>()
-    };
-    node.raise_release(now(100), 2);
-    assert_eq!(write(&mut node, 200, "old"), ["old"]);
-    node.raise_release(now(300), 3);
-    assert_eq!(write(&mut node, 400, "new"), ["old"]);
-    node.raise_release(now(500), 4);
-    node.raise_release(now(600), 5);
-    assert_eq!(write(&mut node, 700, "newer"), ["old"]);
-    assert_eq!([2, 3, 4, 5].map(|release| node.release_since_ms(release) - now(0).wall_ms), [100, 300, 500, 600]);
-    assert_eq!(write(&mut node, 800, "old").len(), 0);
+fn an_ingress_and_a_policy_keep_the_rules_of_their_last_write() {
+    let (mut store, _) = first_release_state();
+    for kind in [INGRESS_KIND, POLICY_KIND] {
+        write(&mut store, 100, &in_default(kind, "of-0.1"));
+        write(&mut store, 100, &in_default(kind, "rewritten"));
+    }
+    switch_as_before(&mut store, 500, 5, &[]);
+    for kind in [INGRESS_KIND, POLICY_KIND] {
+        write(&mut store, 600, &in_default(kind, "of-0.5"));
+    }
+    let mut node = upgraded(store);
+    for kind in [INGRESS_KIND, POLICY_KIND] {
+        write(&mut node.store, 2 * UPGRADE_MS, &in_default(kind, "rewritten"));
+    }
+    pass(&mut node, 2 * UPGRADE_MS, 1);
+    let unchanged = node.unchanged_ingresses();
+    assert_eq!(names(&unchanged.since_annotations), ["of-0.1"]);
+    assert_eq!(names(&unchanged.since_https_ports), ["of-0.1", "of-0.5"]);
+    assert_eq!(names(&node.older().policies), ["of-0.1"]);
+}
+
+#[test]
+fn only_the_writes_of_an_older_account_become_strict() {
+    let (mut store, _) = first_release_state();
+    write(&mut store, 100, &in_default("ServiceAccount", "old"));
+    let mut node = upgraded(store);
+    let at = now(2 * UPGRADE_MS);
+    write(&mut node.store, 2 * UPGRADE_MS, &in_default("ServiceAccount", "new"));
+    for (account, expected) in [("old", Consistency::StrictWrites), ("new", Consistency::Strict)] {
+        let Some(WriteOp::Create { name, edits }) = node.account_consistency(at, "default", account).record else {
+            panic!("{account} is already recorded");
+        };
+        node.store.edit(at, &name.with_incarnation(1), &edits, "m").unwrap();
+        assert_eq!(node.account_consistency(at, "default", account).consistency, expected);
+    }
+}
+
+#[test]
+fn only_an_older_pod_keeps_localhost_for_its_host_ports() {
+    let (mut store, _) = first_release_state();
+    let containers = [Edit::set("spec.containers", Scalar::Json(r#"[{"name":"main","image":"i"}]"#.into()))];
+    store.edit(now(100), &in_default("Pod", "old"), &containers, "m").unwrap();
+    let mut node = upgraded(store);
+    node.store.edit(now(2 * UPGRADE_MS), &in_default("Pod", "new"), &containers, "m").unwrap();
+    pass(&mut node, 2 * UPGRADE_MS, 1);
+    assert_eq!(["old", "new"].map(|name| node.keeps_localhost(&("default".into(), name.into()))), [true, false]);
+}
+
+#[test]
+fn only_an_older_workload_keeps_the_images_of_its_engine() {
+    let (mut store, _) = first_release_state();
+    let [old, new] = ["old", "new"].map(|name| in_default("ReplicaSet.apps", name));
+    write(&mut store, 100, &old);
+    let mut node = upgraded(store);
+    write(&mut node.store, 2 * UPGRADE_MS, &new);
+    assert_eq!([old, new].map(|key| node.predates_shared_images(&key)), [true, false]);
 }

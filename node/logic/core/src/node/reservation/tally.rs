@@ -12,8 +12,6 @@ pub(super) enum Rule {
     /// At the only one.
     #[default]
     One,
-    /// At the first of three, and then at another.
-    FirstAndAnother,
     /// At any two of three.
     AnyTwo,
 }
@@ -97,12 +95,9 @@ impl Tally {
     }
 
     fn suffice(&self, counts: impl Fn(&Coordinator) -> bool) -> bool {
-        let has_first = self.coordinators.first().is_some_and(&counts);
-        let has_two = self.coordinators.iter().filter(|it| counts(it)).count() >= 2;
         match self.rule {
-            Rule::One => has_first,
-            Rule::FirstAndAnother => has_first && has_two,
-            Rule::AnyTwo => has_two,
+            Rule::One => self.coordinators.first().is_some_and(counts),
+            Rule::AnyTwo => self.coordinators.iter().filter(|it| counts(it)).count() >= 2,
         }
     }
 
@@ -128,11 +123,9 @@ impl Tally {
 
     /// The next coordinator to ask in this round. This node comes first, since its answer may spare a frame.
     pub(super) fn next_to_ask(&mut self, now: Instant, me: NodeId) -> Option<NodeId> {
-        let has_first = self.coordinators.first().is_some_and(|it| it.has_said(ReservationReply::Reserved));
         let last = match self.rule {
             Rule::AnyTwo => self.refusal(),
-            Rule::FirstAndAnother if has_first => None,
-            Rule::FirstAndAnother | Rule::One => Some(0),
+            Rule::One => Some(0),
         };
         let wanted = self.coordinators.iter_mut().take(last.map_or(usize::MAX, |last| last + 1));
         let next = wanted.filter(|it| !it.is_asked && Some(it.node) != self.spare).min_by_key(|it| it.node != me)?;
@@ -189,17 +182,6 @@ mod tests {
         assert_eq!((later.yields(), ask(&mut later)), (false, vec![0]));
         answer(&mut later, 0, ReservationReply::Reserved);
         assert!(!later.is_reserved(), "what it has released counts no more");
-    }
-
-    #[test]
-    fn beside_earlier_releases_the_first_is_needed_and_not_enough() {
-        let mut tally = tally(Rule::FirstAndAnother, None);
-        assert_eq!(ask(&mut tally), [0]);
-        assert!(tally.is_hopeless(Instant::ZERO + TIMEOUT, TIMEOUT));
-        answer(&mut tally, 0, ReservationReply::Reserved);
-        assert_eq!((tally.is_reserved(), ask(&mut tally)), (false, vec![1, 2]));
-        answer(&mut tally, 2, ReservationReply::Reserved);
-        assert!(tally.is_reserved());
     }
 
     #[test]

@@ -6,7 +6,6 @@ use skein_model::objects::persistent_volume::VolumeSource;
 use skein_model::objects::pod::volume::HostPath;
 use skein_model::objects::source::SourceData;
 use skein_model::objects::volume_claim::mount_folder;
-use skein_model::release::Feature;
 use skein_model::volume_replicas::fencing::{FencedMount, Fencing, ReplicaFence};
 use skein_model::volume_replicas::{Link, Serving, Volume};
 
@@ -57,7 +56,7 @@ impl Node {
                 can_fail_over: !serving.service.required.is_empty(),
             }),
             Some(_) => Fencing::Lease,
-            None if !self.can_use(Feature::ReplicaFencing) || self.replicas.can_freeze == Some(false) => Fencing::Lease,
+            None if self.replicas.can_freeze == Some(false) => Fencing::Lease,
             None if record.is_some_and(|record| record.in_use && !record.is_replica_fenced) => Fencing::Lease,
             None => Fencing::None,
         }

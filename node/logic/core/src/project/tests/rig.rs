@@ -11,6 +11,8 @@ use skein_crdt_state::store::{Identity, Store};
 use skein_crdt_state::{Edit, Kind, Layout, ObjectKey, Scalar, WriteId, members};
 use skein_gossip::{Keypair, NodeId, Now};
 use skein_model::objects::template::template_hash;
+use skein_model::release::SUPPORTED_RELEASE;
+use skein_model::release::record::{self, ReleaseRecord};
 use skein_model::rendered::{ApiRef, ProjectedChange};
 use skein_model::slot::{PLACEMENT_LEAF, Placement, SLOT_KIND, pod_name, pod_uid};
 use skein_model::status::{ContainerPhase, ContainerStatus, NodeStatus, Phase, PodStatus};
@@ -82,10 +84,10 @@ impl Rig {
         rig
     }
 
-    /// The cluster agrees on this release.
+    /// The cluster switches to this release. All objects so far are older than every cutover.
     pub(super) fn upgrade(&mut self) {
-        let key = ObjectKey::root(&Kind::new("Release.skein.dev"), "cluster", 1);
-        self.edit(0, &key, &[Edit::set("spec.speaks", Scalar::Int(skein_model::release::SUPPORTED_RELEASE.into()))]);
+        let edits = ReleaseRecord::read(&self.stores[0]).switch_edits(SUPPORTED_RELEASE, self.wall_ms);
+        self.edit(0, &record::name().with_incarnation(1), &edits);
     }
 
     pub(super) fn now(&self) -> Now {
