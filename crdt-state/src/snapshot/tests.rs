@@ -87,7 +87,7 @@ fn a_history_of_an_earlier_release_ends_with_the_first_snapshot_and_changes_of_i
     assert!(history[1..].iter().all(|envelope| b.receive(at(1), envelope) == Received::Known));
     assert_eq!(a.state_hash(), b.state_hash());
     assert_eq!(b.object(&key()).unwrap().get("spec.leaseTransitions"), Some(&Scalar::Int(8)));
-    // An earlier release goes on from it as from any change.
+    // An ordinary change can follow it.
     let next = edit(&mut b, 200, 20);
     assert_eq!(a.receive(at(1), &next[0]), Received::Applied);
     assert_eq!(a.state_hash(), b.state_hash());

@@ -119,7 +119,7 @@ fn plan_lines(undone: &Undone) -> Vec<String> {
     let mut lines = vec![format!("Undo of {}: {}", title(&undone.operation), undone.operation.summary)];
     lines.extend(undone.steps.iter().flat_map(step_lines));
     lines.extend(undone.restarts.iter().map(|pod| format!("  restart {pod}")));
-    lines.extend(undone.data_notes.iter().flatten().map(|note| format!("  data: {note}")));
+    lines.extend(undone.data_notes.iter().map(|note| format!("  data: {note}")));
     lines.extend(undone.snapshots.iter().map(|snapshot| format!("  {}", snapshot_line(snapshot))));
     lines.extend(undone.volumes.iter().map(|volume| format!("  {}", volume_line(volume))));
     lines.extend(undone.left_alone.iter().map(|text| format!("  left alone: {text}")));

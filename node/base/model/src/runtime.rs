@@ -397,7 +397,7 @@ pub struct ContainerInfo {
     /// Whether it predates the last boot, so it is not running and its in-memory data is gone.
     #[serde(default)]
     pub before_boot: bool,
-    /// The attempt of the container whose network it has joined. Earlier releases did not note that.
+    /// The attempt of the container whose network it has joined. `None` also if the container's labels lack that.
     #[serde(default)]
     pub joined: Option<u32>,
     /// Whether it has joined the PID namespace of its pod's sandbox.

@@ -289,7 +289,7 @@ impl Images {
     }
 
     pub(crate) async fn need_view(&self) -> Result<Arc<View>> {
-        let early = "images are shared once this node has the cluster's state and all nodes are upgraded";
+        let early = "images are shared once this node has the cluster's state ";
         self.view().await.map(Arc::new).ok_or_else(|| Error::Unavailable(early.to_owned()))
     }
 

@@ -41,7 +41,6 @@ impl Images {
     /// Serves the endpoint on loopback and does the upkeep, for good.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // Until all nodes are upgraded, this one does nothing that it did not do before.
             while self.view().await.is_none() {
                 sleep(BEGIN_POLL_INTERVAL).await;
             }

@@ -221,12 +221,12 @@ pub struct Undone {
     /// What was written, and not seen to take effect.
     #[serde(default)]
     pub pending: Vec<String>,
-    /// Whether the earlier state was seen to be back, with nothing left alone or missing. Version 0.3 does not look.
+    /// Whether the earlier state was seen to be back, with nothing left alone or missing.
     #[serde(default)]
-    pub whole: Option<bool>,
-    /// Sentences about the data that does not return as it was before the operation's updates. `None`: version 0.5 has planned it.
+    pub whole: bool,
+    /// Sentences about the data that does not return as it was before the operation's updates.
     #[serde(default)]
-    pub data_notes: Option<Vec<String>>,
+    pub data_notes: Vec<String>,
 }
 
 /// The snapshot of a claim from before an update.

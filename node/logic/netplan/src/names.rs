@@ -59,7 +59,7 @@ pub enum Record {
 #[serde(transparent)]
 pub struct Zone {
     names: BTreeMap<String, BTreeSet<Record>>,
-    /// What the administrators have set outside the zone. It is written apart, since an earlier release's server reads only the names.
+    /// What the administrators have set outside the zone. It is written apart, so that the names keep their format.
     #[serde(skip)]
     pub home: HomeNames,
 }

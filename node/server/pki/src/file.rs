@@ -10,36 +10,19 @@ use super::seal::{Seal, SealError, write_private};
 
 /// The sets' file.
 pub const EPOCHS_FILE: &str = "api-epochs.sealed";
-/// The file in which versions before this one kept the only set there was, in clear.
-pub const PLAIN_FILE: &str = "api-secrets.json";
 /// An upper bound on the overhead of sealing, in bytes.
 const SEALED_MORE: usize = 256;
 
-/// Reads the sets of a data directory; `None` when it has none yet. What an earlier version kept in clear is sealed, and the
-/// file in clear is removed.
+/// Reads the sets of a data directory; `None` when it has none yet.
 ///
 /// # Errors
-/// When a file cannot be read or written, or does not hold sets.
+/// When the file cannot be read, or does not hold sets.
 pub fn load(dir: &Path, seal: &Seal) -> Result<Option<Epochs>, PkiError> {
-    let (path, plain) = (dir.join(EPOCHS_FILE), dir.join(PLAIN_FILE));
-    let (bytes, earlier) = (read(&path)?, read(&plain)?);
-    let epochs = match (bytes, &earlier) {
-        (Some(bytes), _) => {
-            let damaged = || SealError::Damaged { path: path.clone(), why: "it failed its integrity check".to_owned() };
-            let text = seal.unseal(EPOCHS_FILE, &bytes).ok_or_else(damaged)?;
-            Epochs::from_disk(&text, &path.display().to_string())?
-        }
-        (None, Some(text)) => {
-            let epochs = Epochs::from_bytes(text, &plain.display().to_string())?;
-            store(dir, seal, &epochs)?;
-            epochs
-        }
-        (None, None) => return Ok(None),
-    };
-    if earlier.is_some() {
-        fs::remove_file(&plain).map_err(|source| PkiError::File { path: plain, source })?;
-    }
-    Ok(Some(epochs))
+    let path = dir.join(EPOCHS_FILE);
+    let Some(bytes) = read(&path)? else { return Ok(None) };
+    let damaged = || SealError::Damaged { path: path.clone(), why: "it failed its integrity check".to_owned() };
+    let text = seal.unseal(EPOCHS_FILE, &bytes).ok_or_else(damaged)?;
+    Epochs::from_disk(&text, &path.display().to_string()).map(Some)
 }
 
 /// Writes the sets into a data directory, sealed, and waits until they are on disk.
@@ -95,17 +78,6 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let holds = |bytes: &[u8]| bytes.windows(64).any(|window| window == secrets.admin_token.as_bytes());
         assert!(!holds(&fs::read(&path).unwrap()) && holds(&epochs.to_bytes()));
-    }
-
-    #[test]
-    fn what_an_earlier_version_kept_in_clear_is_sealed_at_the_first_start() {
-        let (_place, dir, seal) = opened();
-        let secrets = ClusterSecrets::found("home").unwrap();
-        fs::write(dir.join(PLAIN_FILE), secrets.to_bytes()).unwrap();
-        for _ in 0..2 {
-            assert_eq!(load(&dir, &seal).unwrap().unwrap().current(), secrets.epoch());
-            assert!(!dir.join(PLAIN_FILE).exists() && dir.join(EPOCHS_FILE).exists());
-        }
     }
 
     #[test]

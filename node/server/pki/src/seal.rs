@@ -267,12 +267,6 @@ impl Seal {
     }
 }
 
-/// Whether a file is a sealed one, be it this directory's or not.
-#[must_use]
-pub fn is_sealed(bytes: &[u8]) -> bool {
-    bytes.starts_with(MAGIC)
-}
-
 /// Writes an owner-only file atomically: temporary file, fsync, rename, directory fsync.
 ///
 /// # Errors
@@ -517,7 +511,6 @@ mod tests {
     fn a_sealed_file_is_opened_under_its_own_name_and_unchanged_alone() {
         let seal = Seal(Zeroizing::new([1; 32]));
         let sealed = seal.seal("node.key", b"secret").unwrap();
-        assert!(is_sealed(&sealed) && !is_sealed(b"secret"));
         assert!(!sealed.windows(6).any(|window| window == b"secret"));
         assert!(seal.unseal("another", &sealed).is_none());
         assert!(Seal(Zeroizing::new([2; 32])).unseal("node.key", &sealed).is_none());

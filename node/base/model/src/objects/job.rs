@@ -178,7 +178,7 @@ pub struct JobEnd {
     /// Whether its pods may still be stopping. Clients see `Failed` or `Complete` only after that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_pods: bool,
-    /// Of a failure: how its pods stood. Earlier releases do not record that.
+    /// Of a failure: how its pods stood. `None`: that was not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pods: Option<PodsAtFailure>,
 }

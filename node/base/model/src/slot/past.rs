@@ -21,7 +21,7 @@ pub struct Ended {
     pub means: Meaning,
     /// When it ended, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What earlier releases do not record.
+    /// The details of the attempt, if they were recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<Attempt>,
 }

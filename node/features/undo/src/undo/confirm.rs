@@ -25,7 +25,7 @@ impl Undo {
             undone.pending.extend(remaining.map(|step| format!("{} was changed again at once", step.name)));
             undone.left_alone.extend(plan.newly_left_alone(&again));
         }
-        undone.whole = Some(undone.pending.is_empty() && undone.left_alone.is_empty() && undone.missing.is_empty());
+        undone.whole = undone.pending.is_empty() && undone.left_alone.is_empty() && undone.missing.is_empty();
         Ok(())
     }
 

@@ -176,8 +176,8 @@ impl Undo {
             volumes,
             restarts,
             pending: Vec::new(),
-            whole: Some(false),
-            data_notes: Some(data_notes),
+            whole: false,
+            data_notes,
         };
         Ok((Prepared { plan, makers, bare_pods, images }, undone))
     }
