@@ -171,12 +171,10 @@ fn read_file(path: &Path) -> Result<Value, Failure> {
     parse_yaml(&text).map_err(|why| unusable(path, &why))
 }
 
+/// Like kubectl, and unlike the reader of Compose files, it accepts a repeated key. The parser's message could quote a credential.
 fn parse_yaml(text: &str) -> Result<Value, String> {
-    match skein_compose::parse_yaml("", text) {
-        Ok(documents) => Ok(documents.into_iter().next().unwrap_or_default()),
-        // The parser's message could quote a credential.
-        Err(problem) => Err(format!("line {} is not YAML", problem.line().max(1))),
-    }
+    let line = |error: serde_yaml_ng::Error| error.location().map_or(1, |at| at.line());
+    serde_yaml_ng::from_str(text).map_err(|error| format!("line {} is not YAML", line(error)))
 }
 
 fn unusable(path: &Path, why: &str) -> Failure {
@@ -218,6 +216,12 @@ pub(crate) mod tests {
         contexts: [{name: a, context: {}}, {name: b, context: {cluster: c, user: u, namespace: shop}}]\n\
         clusters: [{name: c, cluster: {server: 'https://127.0.0.1:1', certificate-authority-data: ''}}]\n\
         users: [{name: u, user: {token: hush}}]\n";
+
+    #[test]
+    fn a_kubeconfig_may_repeat_a_key() {
+        let merged = format!("current-context: other\n{KUBECONFIG}");
+        assert_eq!(Remote::parse(&merged, Path::new("")).unwrap().namespace(), "shop");
+    }
 
     #[test]
     fn a_kubeconfig_is_read_in_every_encoding_that_shells_write() {
