@@ -10,7 +10,6 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 pub use tls::{Tls, Trust};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -60,15 +59,7 @@ pub async fn connect(host: &str, port: u16) -> Result<Connection, DialError> {
 /// # Errors
 /// When the connection breaks.
 pub async fn exchange(connection: Connection, request: Request<Bytes>) -> Result<Response<Incoming>, DialError> {
-    let failed = |error: hyper::Error| DialError::Http(error.to_string());
-    let (mut sender, driver) =
-        hyper::client::conn::http1::handshake::<_, Full<Bytes>>(TokioIo::new(connection)).await.map_err(failed)?;
-    tokio::spawn(async move {
-        if let Err(error) = driver.with_upgrades().await {
-            tracing::debug!(%error, "a connection of the API's own broke");
-        }
-    });
-    sender.send_request(request.map(Full::new)).await.map_err(failed)
+    skein_http::send(connection, request.map(Full::new)).await.map_err(|error| DialError::Http(error.to_string()))
 }
 
 /// Reads a whole body of at most `limit` bytes.
