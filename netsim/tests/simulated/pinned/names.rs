@@ -46,8 +46,8 @@ fn recover_unheard(script: &mut Script) {
     script.until("the disk works", 10_000, |world| world.hosts[1].node.as_ref().unwrap().status().disk.is_empty());
 }
 
-/// How many creates succeed if two hosts each create twelve names.
-fn creates_while_a_disk_recovers_unheard(nodes: usize) -> usize {
+/// How many creates succeed if two hosts each create twelve names, in groups of a size.
+fn creates_while_a_disk_recovers_unheard(nodes: usize, group: usize) -> usize {
     let mut script = Script::new(nodes);
     recover_unheard(&mut script);
     for peer in [0, 1] {
@@ -55,7 +55,9 @@ fn creates_while_a_disk_recovers_unheard(nodes: usize) -> usize {
             name: namespace().name_of_child(&Kind::new("ConfigMap"), &format!("once-{number}")),
             edits: vec![Edit::set("data.by", Scalar::Int(peer as i64))],
         };
-        write_together(&mut script.world, peer, (0..12).map(create).collect());
+        for first in (0..12).step_by(group) {
+            write_together(&mut script.world, peer, (first..first + group).map(create).collect());
+        }
     }
     script.pass(20);
     script.world.updates_to_drop.clear();
@@ -67,8 +69,8 @@ fn creates_while_a_disk_recovers_unheard(nodes: usize) -> usize {
 /// A single coordinator is passed over, with a Warning. Of three, none needs to be.
 #[test]
 fn a_coordinator_whose_disk_recovers_unheard() {
-    assert!(creates_while_a_disk_recovers_unheard(2) > 12, "no name was created twice");
-    assert_eq!(creates_while_a_disk_recovers_unheard(3), 12);
+    assert!(creates_while_a_disk_recovers_unheard(2, 1) > 12, "no name was created twice");
+    assert_eq!(creates_while_a_disk_recovers_unheard(3, 12), 12);
 }
 
 /// Its acceptor is the node that decides in its place.

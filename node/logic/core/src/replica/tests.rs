@@ -39,7 +39,8 @@ impl Scene {
     fn new(primary: NodeId, whole: &[NodeId]) -> Self {
         let (members, whole) = (BTreeSet::from([ME, OTHER]), whole.iter().copied().collect());
         let note = Note { count: 2, targets: members.clone(), ..Note::default() };
-        let record = Some(Record { epoch: 1, in_use: true, members, whole, ..Record::first(primary, ORIGIN, 0) });
+        let first = Record::first(primary, ORIGIN, 0);
+        let record = Some(Record { epoch: 1, in_use: true, members, whole, used_bytes: Some(0), ..first });
         let (key, source) = (ObjectKey::root(&Kind::new(VOLUME_CLAIM_KIND), "data", 1), Source::Empty);
         Scene {
             replica: Replica::default(),
@@ -225,7 +226,8 @@ fn a_node_that_has_lost_its_copy_leaves_whole_before_it_takes_another() {
     (scene.observed, scene.usage) = (Observed::default(), Usage::Unused);
     assert!((0..3).all(|_| scene.step().is_none() && *scene.replica.order() == Order::Keep));
     assert_eq!(scene.decide(true).whole, [OTHER].into());
-    assert_eq!((scene.step(), scene.replica.order()), (None, &Order::Receive { least_epoch: 0 }));
+    scene.decide(true);
+    assert_eq!((scene.step(), scene.replica.order()), (None, &Order::Receive { least_epoch: 1 }));
 }
 
 #[test]
