@@ -58,10 +58,6 @@ pub(crate) fn volume(object: &Value, problems: &mut Vec<Problem>) {
     if quantity(size).is_some_and(|size| size.nanos() == 0) {
         problems.push(Problem::invalid("spec.capacity[storage]", size, "must be greater than zero").unless_stored());
     }
-    let path = &spec["nfs"]["path"];
-    if is_relative(path) {
-        problems.push(Problem::invalid("spec.nfs.path", path, "must be an absolute path").unless_stored());
-    }
 }
 
 /// The errors have Kubernetes' field paths, which no object has.

@@ -92,7 +92,6 @@ fn storage_cases() -> Vec<Case> {
     let capacity = named(json!({"storageClassName": "a"}));
     vec![
         of_volume(json!({"capacity": {"storage": "0"}}), "spec.capacity[storage] Invalid"),
-        of_volume(json!({"nfs": {"path": "a"}}), "spec.nfs.path Invalid"),
         of_volume(json!({"nodeAffinity": {}}), "spec.nodeAffinity.required Required"),
         (&PERSISTENT_VOLUME_CLAIMS, claim(), selector, "spec.selector.matchExpressions[0].values Required"),
         (&CSI_STORAGE_CAPACITIES, capacity, topology, "nodeTopology.matchExpressions[0].values Required"),
@@ -237,6 +236,7 @@ fn only_a_restore_changes_an_immutable_field() {
         |uid: Value| json!({"spec": {"suspend": true, "template": {"metadata": {"labels": {"controller-uid": uid}}}}});
     let job = patched(&named(json!({"spec": job_spec()})), &uid_label("1".into()));
     let spec = |spec: Value| json!({"spec": spec});
+    let csi = |handle: &str| spec(json!({"nfs": null, "csi": {"driver": "example.com", "volumeHandle": handle}}));
     let cases: [Case; 8] = [
         (&CSI_DRIVERS, driver.clone(), spec(json!({"attachRequired": false})), "spec.attachedRequired Invalid"),
         (
@@ -247,7 +247,7 @@ fn only_a_restore_changes_an_immutable_field() {
         ),
         (&PRIORITY_CLASSES, class, json!({"preemptionPolicy": "Never"}), "preemptionPolicy Invalid"),
         (&RESOURCE_QUOTAS, quota(), spec(json!({"scopes": ["BestEffort"]})), "spec.scopes Invalid"),
-        (&PERSISTENT_VOLUMES, volume(), spec(json!({"nfs": {"path": "/b"}})), "spec.persistentvolumesource Forbidden"),
+        (&PERSISTENT_VOLUMES, patched(&volume(), &csi("a")), csi("b"), "spec.persistentvolumesource Forbidden"),
         (&PERSISTENT_VOLUMES, patched(&volume(), &affinity("a")), affinity("b"), "nodeAffinity Invalid"),
         (
             &PERSISTENT_VOLUME_CLAIMS,

@@ -216,8 +216,9 @@ fn an_object_stored_before_its_controller_existed_can_be_scaled() {
         update(&resource::STATEFUL_SETS, &old, &new).iter().map(|problem| problem.fault).collect()
     };
     assert_eq!(faults(&new), [Fault::Ignored]);
-    set(&mut new, "/spec/template/spec/runtimeClassName", json!("kata"));
-    assert_eq!(faults(&new), [Fault::Ignored], "it is no other field");
+    let mut changed = new.clone();
+    set(&mut changed, "/spec/template/spec/runtimeClassName", json!("kata"));
+    assert_eq!(faults(&changed), [Fault::NotYet], "only the stored value stays valid");
     set(&mut new, "/spec/template/spec/hostnameOverride", json!("a"));
     assert_eq!(faults(&new), [Fault::Ignored, Fault::NotYet]);
 }
