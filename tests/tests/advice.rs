@@ -72,8 +72,7 @@ fn finalizers(cluster: &Cluster) -> Outcome<String> {
 fn claim_template(cluster: &Cluster) -> Outcome<String> {
     let set = |size: &str, replicas: u32| {
         let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
-        let pod =
-            json!({"nodeSelector": {"nowhere": "true"}, "containers": [{"name": "db", "image": "none.invalid/db"}]});
+        let pod = json!({"containers": [{"name": "db", "image": "none.invalid/db"}]});
         let spec = json!({"replicas": replicas, "podManagementPolicy": "Parallel", "selector": {"matchLabels": {"app": "db"}},
             "template": {"metadata": {"labels": {"app": "db"}}, "spec": pod},
             "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}]});
@@ -89,6 +88,10 @@ fn claim_template(cluster: &Cluster) -> Outcome<String> {
     let (_, _, warned) = cluster.run_kubectl(1, &["apply", "-f", "-"], &set("128Mi", 2))?;
     let sizes = [size(0)?, size(1)?];
     ensure(sizes == ["64Mi", "128Mi"], || format!("the claims have {sizes:?}"))?;
+    eventually("the first claim to be bound", SOON, || {
+        let claim = cluster.api(1).get("/api/v1/namespaces/default/persistentvolumeclaims/data-db-0")?;
+        ensure(claim["status"]["phase"] == "Bound", || claim["status"].to_string())
+    })?;
     follow(cluster, &warned)?;
     ensure(size(0)? == "128Mi", || "the first claim has not grown".to_owned())?;
     Ok(String::new())

@@ -34,8 +34,8 @@ pub(super) fn resized(old: &Value, new: &Value, metadata: &Value, problems: &mut
             let first = new["ordinals"]["start"].as_u64().unwrap_or(0);
             let patch = json!({"spec": {"resources": {"requests": {"storage": has.to_string()}}}});
             let why = format!(
-                "only claims that are created from now on get {has}; those that exist keep their size. Grow each of them like this: \
-                 kubectl patch pvc {claim}-{set}-{first} -n {namespace} -p '{patch}'"
+                "only claims that are created from now on get {has}; those that exist keep their size. Once a claim is bound, grow it \
+                 like this: kubectl patch pvc {claim}-{set}-{first} -n {namespace} -p '{patch}'"
             );
             problems.push(Problem::ignored(field, &why));
         }
