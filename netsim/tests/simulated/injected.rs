@@ -29,7 +29,7 @@ const SEARCHED: u64 = 200;
 const SAMPLE_STEP: usize = 8;
 
 /// Short runs with Deployments alone. A row turns on the features that its bug needs.
-const PLAIN: [&str; 28] = [
+const PLAIN: [&str; 29] = [
     "busy_ms=15000",
     "settle_ms=30000",
     "nodes=4",
@@ -38,6 +38,7 @@ const PLAIN: [&str; 28] = [
     "networks=false",
     "sites=false",
     "upgrades=false",
+    "freezers=true",
     "observers=0",
     "aside_permille=0",
     "burst_permille=0",
@@ -224,7 +225,7 @@ const INJECTED: [Injected; 75] = [
         bug: Bug::PromotionWhileBehind,
         knobs: &VOLUMES,
         checks: &["volume_promotions", "volume_epochs"],
-        seed: 1,
+        seed: 4,
     },
     Injected { bug: Bug::PromotionKeepsEpoch, knobs: &VOLUMES, checks: &["volume_promotions"], seed: 0 },
     Injected { bug: Bug::CopyTakesEarlierEpoch, knobs: &VOLUMES, checks: &["volume_epochs"], seed: 95 },
@@ -242,7 +243,7 @@ const INJECTED: [Injected; 75] = [
         bug: Bug::LoserStopsAtOnce,
         knobs: &["partition_every_ms=3000", "busy_ms=25000"],
         checks: &["served"],
-        seed: 16,
+        seed: 7,
     },
     Injected {
         bug: Bug::SiteNotWaitedFor,
@@ -336,7 +337,7 @@ const INJECTED: [Injected; 75] = [
     // Without a saved version nothing can be repaired, which shows first.
     Injected { bug: Bug::MergeSavesNothing, knobs: &MERGES, checks: &["merge_valid", "merge_listed"], seed: 7 },
     Injected { bug: Bug::DeletionSavesNothing, knobs: &MERGES, checks: &["merge_listed"], seed: 0 },
-    Injected { bug: Bug::LatestGrantWins, knobs: &MERGES, checks: &["merge_grants"], seed: 123 },
+    Injected { bug: Bug::LatestGrantWins, knobs: &MERGES, checks: &["merge_grants"], seed: 137 },
     Injected {
         bug: Bug::AbsentVoterStays,
         knobs: &["nodes=5", "departures=3", "demote_after_ms=10000", "leave_every_ms=0", "remove_every_ms=0"],
