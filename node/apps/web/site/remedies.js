@@ -12,7 +12,7 @@ import { confirm } from './task.js';
 
 /**
  * @typedef {{ kind: string, namespace: string, name: string, path: string }} About
- * @typedef {{ about: About | null, command: string, advice: string, remedy?: { action: string } }} Trouble
+ * @typedef {{ about: About | null, command: string, advice: string, remedy: { action: string } }} Trouble
  * @typedef {(remedy: any, trouble: Trouble) => unknown} Control The fields of a remedy depend on its action.
  */
 
