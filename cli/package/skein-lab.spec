@@ -11,7 +11,7 @@ Release: 1
 Summary: %{skein_summary}
 License: Apache-2.0
 AutoReqProv: no
-Requires: glibc >= %{glibc}, skein, iproute, iptables, nftables, busybox, (docker-ce or moby-engine)
+Requires: glibc >= %{glibc}, skein, iproute, iptables, nftables, busybox, e2fsprogs, (docker-ce or moby-engine)
 Recommends: curl
 
 %description

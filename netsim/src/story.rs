@@ -1,10 +1,8 @@
 //! The data of a run's timeline: leaders, cuts, pods and replies to users. `recorder` collects it and `page` renders it.
 
 mod chart;
-mod markup;
 mod page;
 mod recorder;
-mod scale;
 
 pub use page::{FinishedRun, page};
 pub use recorder::TimelineRecorder;

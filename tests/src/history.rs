@@ -5,8 +5,9 @@
 pub mod check;
 pub mod client;
 pub mod entry;
-pub mod random;
 pub mod record;
 pub mod run;
 pub mod schedule;
 pub mod settle;
+
+pub use skein_lab::random;

@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+pub use crate::cluster::all_vote;
 use crate::failure::{LabError, LabResult, ensure};
 use crate::lab::{Host, output};
 use crate::leftovers;
@@ -179,18 +180,6 @@ pub fn processes(host: &Host, verbs: &[&str]) -> Vec<Pid> {
         line.split('\0').nth(1).is_some_and(|verb| verbs.contains(&verb))
     };
     leftovers::living_in(&host.netns).into_iter().filter(has_verb).collect()
-}
-
-/// Waits until all members vote, so that the loss of one leaves a majority.
-///
-/// # Errors
-/// When they do not in time.
-pub fn all_vote(cluster: &Cluster) -> LabResult<()> {
-    for at in cluster.members() {
-        let check = || ensure(cluster.metric(at, "skein_votes")? > 0.5, || "it does not count".to_owned());
-        eventually(&format!("the vote of h{at}"), PATIENCE, check)?;
-    }
-    cluster.agreed_leader(&cluster.members(), PATIENCE).map(drop)
 }
 
 /// Diagnostics for a failed test: [`Cluster::evidence`], what each member says of `claims`, and the logs of the volumes.

@@ -3,9 +3,10 @@
 //!
 //! A step with `[long]` in its name runs only in a long series, so no step without that mark may depend on it.
 
-use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
+
+pub use skein_lab::progress::print_line;
 
 use crate::failure::{LabError, LabResult};
 
@@ -77,11 +78,4 @@ pub fn is_long() -> bool {
 pub fn replay_command(seed: u64, test: &str) -> String {
     let whole = if is_long() { " SKEIN_ROUNDS=1" } else { "" };
     format!("SKEIN_SEED={seed}{whole} tests/run {test}")
-}
-
-/// Prints a line that is seen even when the test runner keeps the output of tests that hold to itself: how long things took
-/// is wanted then, too.
-pub fn print_line(text: &str) {
-    // When nobody reads it any more, the test goes on, and cleaning up above all.
-    let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -39,6 +39,7 @@ mod kube_rs;
 mod kubectl;
 mod kubectl_verbs;
 mod lab_itself;
+mod lab_run;
 mod lab_tool;
 mod laptop;
 mod large_state;

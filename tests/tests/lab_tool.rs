@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -18,6 +19,8 @@ use skein_tests::wait::eventually;
 
 /// How long what a lab does may take to show.
 const PATIENCE: Duration = Duration::from_secs(20);
+
+static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| skein_tests::built::program("LAB_BIN", "lab").unwrap());
 
 /// The tool on a directory of this test's own; what is left of its lab is taken away when this is dropped.
 struct Tool {
@@ -178,7 +181,7 @@ impl Tool {
     }
 
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lab"));
+        let mut command = Command::new(&*PROGRAM);
         command.arg("--dir").arg(&self.directory).args(words).stdin(Stdio::null());
         command
     }

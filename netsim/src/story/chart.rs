@@ -3,8 +3,9 @@
 
 use std::fmt::Write as _;
 
-use super::markup::{escaped, percent, seconds};
-use super::scale::TimeScale;
+use skein_run_page::markup::{escaped, percent, seconds};
+use skein_run_page::scale::TimeScale;
+
 use super::{IdleReason, NodeTimeline, ReplyKind, RunTimeline, RunningPod, TimeSpan, UserWrite};
 use crate::violation::Violation;
 
@@ -73,22 +74,16 @@ impl<'a> Chart<'a> {
         Chart { story, scale: TimeScale::new(story.mended_us, story.end_us), workloads, violation, places, height }
     }
 
-    /// Draws it.
-    pub(super) fn svg(&self) -> String {
-        let TimeScale { mended_us, end_us, mended_at } = self.scale;
-        let mut out =
-            format!(r#"<svg id="plot" class="plot" height="{}" role="img" aria-label="The run" "#, self.height);
-        let _ = write!(out, r#"data-mended-us="{mended_us}" data-end-us="{end_us}" data-mended-at="{mended_at:.3}">"#);
-        out.push_str(include_str!("patterns.svg"));
+    /// Draws it, with the markup `names` to the left of the lanes.
+    pub(super) fn draw(&self, names: &str) -> String {
+        let mut out = String::new();
         self.axis(&mut out);
         for (number, lane) in self.story.lanes.iter().enumerate() {
             self.lane(&mut out, number, lane);
         }
         self.partition_edges(&mut out);
         self.failure(&mut out);
-        // Where the pointer is; the script moves it.
-        out.push_str(r#"<line id="now" y1="20" y2="100%" visibility="hidden"/></svg>"#);
-        out
+        skein_run_page::chart(names, self.scale, self.height, &out)
     }
 
     fn axis(&self, out: &mut String) {

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use skein_run_page::markup::{escaped, seconds};
+
 use super::chart::{Chart, hue};
-use super::markup::{escaped, seconds};
 use super::{NodeTimeline, ReplyKind, RunTimeline};
 use crate::knobs::Knobs;
 use crate::knobs::overrides;
@@ -34,16 +35,7 @@ pub fn page(run: &FinishedRun<'_>) -> String {
     let workloads: Vec<String> = workloads.into_iter().collect();
     let violation = run.outcome.end.violation();
     let chart = Chart::new(run.story, workloads.clone(), violation);
-    let mut out = format!(
-        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <meta name=\"color-scheme\" content=\"light dark\">\n\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'; \
-         script-src 'unsafe-inline'; img-src data:\">\n<link rel=\"icon\" href=\"data:,\">\n\
-         <title>netsim, seed {}</title>\n<style>\n{}</style>\n</head>\n<body>\n<main>\n",
-        run.knobs.seed,
-        include_str!("page.css")
-    );
+    let mut out = String::new();
     header(&mut out, run);
     if let Some(violation) = violation {
         callout(&mut out, run, violation);
@@ -53,16 +45,8 @@ pub fn page(run: &FinishedRun<'_>) -> String {
     knobs(&mut out, run.knobs);
     moments(&mut out, run.story);
     let (replay, hash) = (escaped(run.replay), escaped(&run.outcome.hash));
-    let _ = write!(
-        out,
-        "<footer><p>Replay it: <code>{replay}</code></p><p>Trace <code>{hash}</code></p></footer>\n</main>"
-    );
-    let _ = write!(
-        out,
-        "\n<div id=\"tip\" hidden></div>\n<script>\n{}</script>\n</body>\n</html>\n",
-        include_str!("page.js")
-    );
-    out
+    let _ = writeln!(out, "<footer><p>Replay it: <code>{replay}</code></p><p>Trace <code>{hash}</code></p></footer>");
+    skein_run_page::document(&format!("netsim, seed {}", run.knobs.seed), "", &out)
 }
 
 fn header(out: &mut String, run: &FinishedRun<'_>) {
@@ -129,11 +113,7 @@ fn callout(out: &mut String, run: &FinishedRun<'_>, violation: &Violation) {
 }
 
 fn picture(out: &mut String, run: &FinishedRun<'_>, chart: &Chart<'_>, violation: Option<&Violation>) {
-    out.push_str("<section class=\"chart\"><div class=\"tools\"><span>Stretch</span>");
-    for zoom in [1, 2, 4, 8] {
-        let _ = write!(out, "<button type=\"button\" data-zoom=\"{zoom}\">{zoom}×</button>");
-    }
-    out.push_str("</div><div class=\"frame\"><div class=\"names\">");
+    let mut labels = String::new();
     for (number, (lane, place)) in run.story.lanes.iter().zip(&chart.places).enumerate() {
         let led: u64 = lane
             .follows
@@ -146,10 +126,10 @@ fn picture(out: &mut String, run: &FinishedRun<'_>, chart: &Chart<'_>, violation
         let (class, name, h) =
             (if named { "name named" } else { "name" }, escaped(&lane.name), hue(number, run.story.lanes.len()));
         let (top, height) = (place.top, place.height);
-        let _ = write!(out, "<div class=\"{class}\" style=\"top:{top}px;height:{height}px\">");
-        let _ = write!(out, "<b><i style=\"--h:{h}\"></i>{name}</b><small>{led}</small></div>");
+        let _ = write!(labels, "<div class=\"{class}\" style=\"top:{top}px;height:{height}px\">");
+        let _ = write!(labels, "<b><i style=\"--h:{h}\"></i>{name}</b><small>{led}</small></div>");
     }
-    let _ = writeln!(out, "</div><div class=\"scroll\" id=\"scroll\">{}</div></div></section>", chart.svg());
+    out.push_str(&chart.draw(&labels));
 }
 
 /// Whether a text speaks of a node.

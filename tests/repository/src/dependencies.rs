@@ -17,7 +17,7 @@ const LAYERS: [&[&str]; 13] = [
     &["node/features/*"],
     &["node/server/*"],
     &["node/host/*", "gossip/net"],
-    &[TOP_PURE_DIR],
+    &[TOP_PURE_DIR, "netsim/*"],
     &["node/apps/*"],
     &["node/logic/*"],
     &["node/k8s/*"],

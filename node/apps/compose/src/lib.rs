@@ -54,7 +54,7 @@ pub use files::{FileEntry, FilePermissions, MAX_FILE_BYTES, ProjectFiles, Record
 pub use images::{ImageBuild, ServiceImage, build_order, pulled};
 pub use json::pod_template;
 pub use lan::DockerNetwork;
-pub use load::{LoadOptions, dir, is_named, load, name};
+pub use load::{FILE_NAMES, LoadOptions, OVERRIDE_NAMES, dir, is_named, load, name};
 pub use moved::{ClaimOriginal, OriginalKind, note_beside};
 pub use names::{AUTO_REMOVE, familiar, hash, label as container_name};
 pub use problem::Problem;

@@ -28,8 +28,10 @@ const MAX_FILES: usize = 256;
 /// The longest chain of `include` or of `extends`.
 const MAX_CHAIN: usize = 16;
 
-const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-const OVERRIDES: [&str; 4] =
+/// The Compose files that are looked for if none is named, in this order.
+pub const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The files of which the first that exists is merged into such a file.
+pub const OVERRIDE_NAMES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 
 /// What the command line and the shell say.
@@ -197,8 +199,10 @@ impl<'a> ProjectLoader<'a> {
         let first = |dir: &Path, names: [&str; 4]| {
             names.into_iter().map(|name| dir.join(name)).find(|path| self.files.entry(path).is_some())
         };
-        match start.ancestors().find_map(|dir| first(dir, NAMES)) {
-            Some(main) => Some([Some(main.clone()), first(dir_of(&main), OVERRIDES)].into_iter().flatten().collect()),
+        match start.ancestors().find_map(|dir| first(dir, FILE_NAMES)) {
+            Some(main) => {
+                Some([Some(main.clone()), first(dir_of(&main), OVERRIDE_NAMES)].into_iter().flatten().collect())
+            }
             None => {
                 let description =
                     format!("there is no compose.yaml in {} or above it; name a file with -f", start.display());

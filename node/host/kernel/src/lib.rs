@@ -43,6 +43,19 @@ pub fn start_writeback(file: &File, offset: u64, bytes: u64) {
     unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
+/// Ends all access to the ext4 file system that holds `file`, without flushing its journal, as xfstests simulate a power cut. The
+/// caller must know that nothing else needs that file system.
+///
+/// # Errors
+/// Without `CAP_SYS_ADMIN`, or on a file system that cannot do that.
+pub fn shut_down_file_system(file: &File) -> io::Result<()> {
+    const EXT4_IOC_SHUTDOWN: u32 = 0x8004_587D;
+    let no_log_flush: u32 = 2;
+    // SAFETY: the kernel reads one `u32`, which lives across the call.
+    checked(unsafe { libc::ioctl(file.as_raw_fd(), EXT4_IOC_SHUTDOWN as libc::Ioctl, &raw const no_log_flush) })
+        .map(drop)
+}
+
 /// The lowest round trip that a TCP connection has had in the last minutes. The kernel measures it, so a busy machine does not
 /// lengthen it. `None`: nothing was acknowledged yet, or this is no TCP socket.
 pub fn lowest_round_trip(socket: BorrowedFd<'_>) -> Option<Duration> {

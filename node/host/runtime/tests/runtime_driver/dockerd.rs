@@ -88,7 +88,7 @@ impl Dockerd {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.namespace));
         if is_podman() {
-            command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/support/podman")).arg(&self.dir);
+            command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../cli/lab/src/podman.sh")).arg(&self.dir);
         } else {
             command.args(["dockerd", "--data-root", &at("data"), "--exec-root", &at("exec"), "--pidfile", &at("pid")]);
             command.args(["-H", &self.host(), "--iptables=false", "--ip6tables=false", "--shutdown-timeout", "1"]);
