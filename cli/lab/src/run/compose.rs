@@ -76,10 +76,7 @@ impl<'a> Compose<'a> {
         self.build()?;
         self.must_succeed(&mut self.on_host("create", &[])?)?;
         self.give_volumes_disks()?;
-        self.must_succeed(&mut self.on_host("up", &[if waits { "--wait" } else { "--detach" }])?)?;
-        // A power cut is to lose the application's writes, and not those of its installation.
-        let mut disks = self.lab.cluster().lab().hosts().iter().map(|host| Disk::all(&host.directory));
-        disks.try_for_each(|disks| disks?.iter().try_for_each(Disk::flush))
+        self.must_succeed(&mut self.on_host("up", &[if waits { "--wait" } else { "--detach" }])?)
     }
 
     /// Runs the service [`FINAL`] once. The watcher collects its output.

@@ -19,6 +19,7 @@ use super::schedule::Schedule;
 use super::verdict::{Outcome, Verdict};
 use super::{RunFlags, checker, user_check};
 use crate::cluster::all_vote;
+use crate::disk::Disk;
 use crate::failure::{LabError, LabResult};
 use crate::fault::FaultAction;
 use crate::images::ImageArchive;
@@ -149,7 +150,9 @@ impl<'a> Experiment<'a> {
             let verdict = checker::judge(&self.history, self.final_read_ms.unwrap_or_default());
             return Ok(require_effect(verdict, &lab.timeline().entries()?));
         }
-        self.began_ms.get_or_insert(self.elapsed_ms());
+        if self.schedule.is_none() {
+            self.begin(lab)?;
+        }
         self.history.update()?;
         self.history.write(&self.results.directory().join(results::HISTORY))?;
         let verdict = user_check::run(&flags.check, lab.directory(), self.results.directory())?;
@@ -174,9 +177,18 @@ impl<'a> Experiment<'a> {
         now_ms().saturating_sub(self.origin_ms)
     }
 
-    fn play(&mut self, lab: &mut PersistentLab, schedule: &Schedule) -> LabResult<()> {
-        let began = Instant::now();
+    /// Flushes the volumes, since a power cut is to lose the application's writes, and not those of its installation.
+    fn begin(&mut self, lab: &PersistentLab) -> LabResult<()> {
+        for host in lab.cluster().lab().hosts() {
+            Disk::all(&host.directory)?.iter().try_for_each(Disk::flush)?;
+        }
         self.began_ms = Some(self.elapsed_ms());
+        Ok(())
+    }
+
+    fn play(&mut self, lab: &mut PersistentLab, schedule: &Schedule) -> LabResult<()> {
+        self.begin(lab)?;
+        let began = Instant::now();
         lab.report("the schedule begins".to_owned())?;
         for step in &schedule.steps {
             interrupt::sleep_until(began + step.at)?;
