@@ -1,6 +1,6 @@
-# PostgreSQL keeps its commits through a power cut only if it flushes them.
+# PostgreSQL keeps its commits through a power cut only if it flushes them. Without that it may not even start again.
 #   sudo skein-lab run --faults power
-#   sudo FSYNC=off skein-lab run --faults power
+#   sudo FSYNC=off skein-lab run --faults power --for 20s --seed 1..4
 name: ledger
 
 x-client: &client

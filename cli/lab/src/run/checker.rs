@@ -61,6 +61,11 @@ pub(super) fn judge(history: &History, final_read_ms: u64) -> Verdict {
         "nobody wrote",
         unexpected.iter().map(|(value, read)| format!("{value:?} ({})", read.place())),
     ));
+    if count == 0 || !unexpected.is_empty() {
+        verdict
+            .details
+            .push("a client must flush each line that it prints, and give each request a timeout".to_owned());
+    }
     verdict.details.extend(examples("malformed", history.malformed.iter().cloned()));
     verdict.details.extend(examples("written twice", repeated.iter().map(describe)));
     verdict.details.extend(describe_outages(history, final_read_ms));
