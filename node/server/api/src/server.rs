@@ -462,18 +462,28 @@ async fn serve_connection<S>(
     });
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    let result = tokio::select! {
-        result = connection.as_mut() => result,
-        () = api.stop.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            match tokio::time::timeout(STOP_LIMIT, connection).await {
-                Ok(result) => result,
-                Err(_) => return,
-            }
+    let serve = async {
+        tokio::select! {
+            result = connection.as_mut() => return result,
+            () = expired(connection_permit.as_deref()) => connection.as_mut().graceful_shutdown(),
         }
+        connection.as_mut().await
     };
-    if let Err(error) = result {
+    let mut result = api.stop.run_until_cancelled(serve).await;
+    if result.is_none() {
+        connection.as_mut().graceful_shutdown();
+        result = tokio::time::timeout(STOP_LIMIT, connection).await.ok();
+    }
+    if let Some(Err(error)) = result {
         tracing::debug!(%error, "an API connection broke");
+    }
+}
+
+/// A connection on the Unix socket has no permit, and never expires.
+async fn expired(connection_permit: Option<&ConnectionPermit>) {
+    match connection_permit {
+        Some(connection_permit) => connection_permit.expired().await,
+        None => std::future::pending().await,
     }
 }
 

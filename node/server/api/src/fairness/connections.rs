@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skein_kube::authorize::RequestUser;
 use skein_primitives::fair_pool::{ExceededLimit, FairPool};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of open connections, for authenticated TLS and for the socket each. At the limit, a new TLS
@@ -20,8 +21,10 @@ pub const CONNECTIONS_LIMIT: usize = 2000;
 pub const UNAUTHENTICATED_LIMIT: usize = 1024;
 /// The maximum number of unauthenticated connections from one address.
 pub const UNAUTHENTICATED_OF_ADDRESS_LIMIT: usize = 256;
-/// How long a connection may go on without such a request.
+/// How long a connection accepts requests without an authenticated one.
 pub const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
+/// How long its open requests may then continue. A browser loads the dashboard's files and logs in on such a connection.
+const UNAUTHENTICATED_GRACE: Duration = Duration::from_secs(30);
 /// How many connections of authenticated clients one address may have. A thousand watches from one machine are no
 /// attack, and others must find room within [`CONNECTIONS_LIMIT`].
 pub const CONNECTIONS_OF_ADDRESS_LIMIT: usize = 1500;
@@ -68,6 +71,7 @@ pub struct ConnectionPermit {
     id: u64,
     address: IpAddr,
     open: Arc<SharedState>,
+    accepted_at: Instant,
     is_authenticated: AtomicBool,
 }
 
@@ -102,7 +106,14 @@ impl ConnectionLimits {
         {
             gone.evict(if reason == ExceededLimit::All { "guests" } else { "guests-of-address" });
         }
-        Arc::new(ConnectionPermit { limits: self.clone(), id, address, open, is_authenticated: AtomicBool::new(false) })
+        Arc::new(ConnectionPermit {
+            limits: self.clone(),
+            id,
+            address,
+            open,
+            accepted_at: Instant::now(),
+            is_authenticated: AtomicBool::new(false),
+        })
     }
 
     /// The authenticated clients that have a request in flight, such as a watch. The oldest connection comes first.
@@ -223,20 +234,25 @@ impl ConnectionPermit {
         InFlight(self.open.clone())
     }
 
-    /// Waits until the connection must close. Returns the reason as a metric label.
+    /// Waits until the connection must stop accepting requests. Clients then send further ones on a new connection.
+    pub async fn expired(&self) {
+        self.unauthenticated_for(UNAUTHENTICATED_LIFETIME).await;
+    }
+
+    /// Waits until the connection must close at once. Returns the reason as a metric label.
     pub async fn evicted(&self) -> &'static str {
-        let out = self.open.out.cancelled();
-        tokio::pin!(out);
         tokio::select! {
-            () = &mut out => {}
-            () = tokio::time::sleep(UNAUTHENTICATED_LIFETIME) => {
-                if !self.is_authenticated.load(Ordering::Relaxed) {
-                    return "guest-stayed";
-                }
-                out.await;
-            }
+            () = self.open.out.cancelled() => self.open.reason.get().copied().unwrap_or("connections"),
+            () = self.unauthenticated_for(UNAUTHENTICATED_LIFETIME + UNAUTHENTICATED_GRACE) => "guest-stayed",
         }
-        self.open.reason.get().copied().unwrap_or("connections")
+    }
+
+    /// Never returns if the connection is authenticated by that age.
+    async fn unauthenticated_for(&self, age: Duration) {
+        tokio::time::sleep_until(self.accepted_at + age).await;
+        if self.is_authenticated.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
     }
 }
 
@@ -260,6 +276,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use futures::FutureExt as _;
     use skein_kube::authorize::MASTERS;
 
     fn address(n: usize) -> IpAddr {
@@ -339,6 +356,23 @@ mod tests {
         assert_eq!(late.mark_authenticated(&user("late")), Err(TooManyConnections));
         drop(held.pop());
         assert_eq!(late.mark_authenticated(&user("late")), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn an_unauthenticated_connection_expires_before_it_is_closed() {
+        let limits = ConnectionLimits::new();
+        let aged = |age: Duration| {
+            let mut permit = Arc::into_inner(limits.enter(address(1))).unwrap();
+            permit.accepted_at -= age;
+            permit
+        };
+        let expiring = aged(UNAUTHENTICATED_LIFETIME);
+        expiring.expired().await;
+        assert_eq!(expiring.evicted().now_or_never(), None);
+        let overdue = aged(UNAUTHENTICATED_LIFETIME + UNAUTHENTICATED_GRACE);
+        assert_eq!(overdue.evicted().await, "guest-stayed");
+        overdue.mark_authenticated(&user("alice")).unwrap();
+        assert_eq!((overdue.expired().now_or_never(), overdue.evicted().now_or_never()), (None, None));
     }
 
     #[tokio::test]
