@@ -143,7 +143,9 @@ fn table(list: &UserList) -> Table {
             let description = credential.description().to_owned();
             table.rows.push(vec![user.name.clone(), description, credential.until(), roles.clone()]);
         }
-        if user.credentials.is_empty() {
+        if user.has_password {
+            table.rows.push(vec![user.name.clone(), "password".to_owned(), "-".to_owned(), roles]);
+        } else if user.credentials.is_empty() {
             table.rows.push(vec![user.name.clone(), "none known".to_owned(), "-".to_owned(), roles]);
         }
     }

@@ -4,7 +4,7 @@ import { request } from './api.js';
 import { ask, attempt } from './dialogs.js';
 import { h } from './dom.js';
 import { mayPost, polled } from './facts.js';
-import { button, empty, filter, rows, soft, top, whenAnswered } from './parts.js';
+import { button, empty, filter, notes, rows, soft, top, whenAnswered } from './parts.js';
 import { cluster } from './status.js';
 import { confirm } from './task.js';
 import { listed } from './words.js';
@@ -12,7 +12,7 @@ import { listed } from './words.js';
 /**
  * @typedef {{ kind: string, phone: string | null, issuedMs: number | null, untilMs: number | null }} Credential
  * @typedef {{ name: string, user: string, address: string, userAgent: string, createdMs: number, isCurrent: boolean }} Session
- * @typedef {{ name: string, roles: { name: string, namespace: string }[], credentials: Credential[] }} User
+ * @typedef {{ name: string, roles: { name: string, namespace: string }[], credentials: Credential[], hasPassword?: boolean }} User
  */
 
 const USERS_LIFE_MS = 3000;
@@ -24,22 +24,24 @@ const day = ms => new Date(ms).toLocaleString([], { dateStyle: 'medium', timeSty
 
 export function usersPage() {
   const { field, fits } = filter('Filter users');
-  /** @type {Session[]} */
-  const sessions = polled('/skein/v1/sessions', USERS_LIFE_MS).value?.items ?? [];
+  /** @type {{ value?: { items: Session[] }, error?: Error }} */
+  const { value, error } = polled('/skein/v1/sessions', USERS_LIFE_MS);
+  const sessions = value?.items ?? [];
   const show = (/** @type {{ items: User[] }} */ { items }) => {
     const shown = items.filter(({ name, roles }) => fits(name, ...roles.map(role => role.namespace)));
     const userRow = (/** @type {User} */ user) => row(user, sessions.filter(session => session.user === user.name));
     return shown.length ? rows('ul.entries.users', shown, userRow) : empty('No user matches', 'Try fewer letters.');
   };
   const hint = h('span', {}, 'On a machine, ', h('code', {}, 'skein user'), ' adds and removes users, and sets passwords.');
-  return [top('Users', [hint], field), whenAnswered(polled('/skein/v1/users', USERS_LIFE_MS), 'the users', show)];
+  const failure = notes(error && !value ? [`Sessions are left out: ${error.message}`] : []);
+  return [top('Users', [hint], field), failure, whenAnswered(polled('/skein/v1/users', USERS_LIFE_MS), 'the users', show)];
 }
 
 /**
  * @param {User} user
  * @param {Session[]} sessions
  */
-function row({ name, roles, credentials }, sessions) {
+function row({ name, roles, credentials, hasPassword }, sessions) {
   const words = new Set(roles.map(role => `${role.name} ${role.namespace ? `in ${role.namespace}` : 'everywhere'}`));
   const status = /** @type {{ user: string } | undefined} */ (cluster.status);
   const maySignOut = name === status?.user ? !cluster.silence : mayPost(SIGN_OUT_PATH);
@@ -52,12 +54,13 @@ function row({ name, roles, credentials }, sessions) {
       phone && maySignOut && button('Sign this phone out', () => signOut(name, phone), 'button.plain'),
     );
   const mayEnd = name === status?.user ? !cluster.silence : mayPost(LOGOUT_PATH);
-  const lines = [...sessions.map(session => sessionLine(session, mayEnd)), ...credentials.map(line)];
+  const password = hasPassword ? [h('p.route', {}, h('span', {}, 'Password'))] : [];
+  const lines = [...password, ...sessions.map(session => sessionLine(session, mayEnd)), ...credentials.map(line)];
   return h(
     'li',
     { key: name },
     h('div.name', {}, h('h2', {}, name), soft(listed([...words]) || 'no role')),
-    h('div.lines', {}, lines.length ? lines : soft('No session or valid credential is known')),
+    h('div.lines', {}, lines.length ? lines : soft('No password or valid credential is known')),
   );
 }
 

@@ -123,7 +123,7 @@ mod tests {
         let command = |name: &str, role: &str, namespaces: &[&str], credential: &CredentialSummary| {
             let roles = vec![BoundRole { name: role.into(), namespace: "shop".into(), ..BoundRole::default() }];
             let namespaces = namespaces.iter().map(ToString::to_string).collect();
-            UserSummary { name: name.into(), roles, namespaces, credentials: Vec::new() }.renewal_command(credential)
+            UserSummary { name: name.into(), roles, namespaces, ..UserSummary::default() }.renewal_command(credential)
         };
         let token = credential(0, 30, None);
         assert!(command("deploy:shop", "edit", &[], &token).contains("kubeconfig --deploy shop --expires 30d >"));

@@ -1,4 +1,4 @@
-//! The list of users, which `/skein/v1/users` serves: everyone who has a valid credential, a role or a namespace.
+//! The list of users, which `/skein/v1/users` serves: everyone who has a valid credential, a password, a role or a namespace.
 //!
 //! `skein user ls -o json` prints the items of `/skein/v1/users`. Users without `get` on that path see only themselves.
 
@@ -51,6 +51,9 @@ pub struct UserSummary {
     pub roles: Vec<BoundRole>,
     /// The valid credentials, the last to end first.
     pub credentials: Vec<CredentialSummary>,
+    /// Whether the user can log in with a password.
+    #[serde(rename = "hasPassword")]
+    pub has_password: bool,
 }
 
 /// A role that a binding gives.
@@ -179,6 +182,15 @@ impl UserList {
         UserList { items: users.into_values().collect(), warnings: warnings.collect() }
     }
 
+    /// Marks the users who have a password, and adds those who have nothing else.
+    pub fn add_passwords(&mut self, names: &[String]) {
+        let mut users = BTreeMap::from_iter(self.items.drain(..).map(|user| (user.name.clone(), user)));
+        for name in names {
+            entry(&mut users, name).has_password = true;
+        }
+        self.items = users.into_values().collect();
+    }
+
     /// The user of this name.
     pub fn user(&self, name: &str) -> Option<&UserSummary> {
         self.items.iter().find(|user| user.name == name)
@@ -249,6 +261,14 @@ mod tests {
             Vec::from_iter(ann.credentials.iter().map(|credential| (credential.phone.as_deref(), credential.until_ms)));
         assert_eq!(ends, [(Some("phone:2"), Some(500_000)), (None, Some(200_000))]);
         assert_eq!(ann.kubeconfig().unwrap().until(), "1970-01-01 00:03 UTC");
+    }
+
+    #[test]
+    fn a_user_with_only_a_password_is_listed() {
+        let mut list = list(&records([("1", record("eve", CredentialKind::Token, 200))]), &Revocations::default(), &[]);
+        list.add_passwords(&["eve".to_owned(), "dora".to_owned()]);
+        let users = list.items.iter().map(|user| (user.name.as_str(), user.has_password, user.credentials.len()));
+        assert_eq!(Vec::from_iter(users), [("admin", false, 1), ("dora", true, 0), ("eve", true, 1)]);
     }
 
     #[test]

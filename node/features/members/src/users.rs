@@ -146,10 +146,14 @@ pub async fn note_revocation(api: &Arc<ApiState>, writer: &ApiWriter, name: &str
 }
 
 pub(crate) async fn list(api: &ApiState, call: &BufferedRequest) -> Result<ApiResponse, Status> {
-    Ok(json_response(StatusCode::OK, &visible_users(api, &call.caller.user, &records(api).await?).await?))
+    let mut list = all_users(api, &records(api).await?).await?;
+    if let Some(sessions) = access::browser::sessions(api)? {
+        list.add_passwords(&sessions.users_with_password().await?);
+    }
+    Ok(json_response(StatusCode::OK, &visible_to(api, &call.caller.user, list).await?))
 }
 
-/// All users if `user` may get [`USERS_PATH`], and otherwise that user alone.
+/// The users that `user` may see, without their passwords.
 ///
 /// # Errors
 /// When the daemon stops.
@@ -158,6 +162,19 @@ pub async fn visible_users(
     user: &RequestUser,
     records: &CredentialRecords,
 ) -> Result<UserList, Status> {
+    visible_to(api, user, all_users(api, records).await?).await
+}
+
+/// All users if `user` may get [`USERS_PATH`], and otherwise that user alone.
+async fn visible_to(api: &ApiState, user: &RequestUser, list: UserList) -> Result<UserList, Status> {
+    let rbac = api.rbac_cache.now(&*api.backend).await?;
+    if rbac.policy.allows(user, &access::path_action(&Method::GET, USERS_PATH)).is_some() {
+        return Ok(list);
+    }
+    Ok(UserList { items: list.user(&user.name).cloned().into_iter().collect(), warnings: Vec::new() })
+}
+
+async fn all_users(api: &ApiState, records: &CredentialRecords) -> Result<UserList, Status> {
     let backend = &*api.backend;
     let rbac = api.rbac_cache.now(backend).await?;
     let mut bindings = backend.list(CLUSTER_ROLE_BINDINGS.kind(), None).await?;
@@ -167,18 +184,14 @@ pub async fn visible_users(
         let id = EpochId(hex::decode(epoch).ok()?.try_into().ok()?);
         Some((epoch.to_owned(), api.identity.lapse_ms(&id)? / 1000))
     };
-    let mut list = UserList::from_inputs(&UserListInputs {
+    Ok(UserList::from_inputs(&UserListInputs {
         records,
         revoked: &rbac.revoked,
         lapses_s: records.epochs().filter_map(lapse_s).collect(),
         bindings: bindings.iter().map(|binding| &*binding.value).collect(),
         namespaces: namespaces.iter().map(|namespace| &*namespace.value).collect(),
         now_s: now_ms() / 1000,
-    });
-    if rbac.policy.allows(user, &access::path_action(&Method::GET, USERS_PATH)).is_none() {
-        list = UserList { items: list.user(&user.name).cloned().into_iter().collect(), warnings: Vec::new() };
-    }
-    Ok(list)
+    }))
 }
 
 pub async fn records(api: &ApiState) -> Result<CredentialRecords, Status> {

@@ -53,6 +53,10 @@ impl SessionStore for PasswordService {
         self.store.is_valid(id).boxed()
     }
 
+    fn users_with_password(&self) -> BoxFuture<'_, Result<Vec<String>, DaemonStopped>> {
+        self.store.users_with_password().boxed()
+    }
+
     fn remove_user<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<bool, Status>> {
         self.store.remove_user(user, None).boxed()
     }

@@ -1,5 +1,6 @@
 //! Reads, creates and deletes the hidden objects of passwords and sessions. A hash is an external value, which the store encrypts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
@@ -123,6 +124,22 @@ impl PasswordStore {
             return Ok(None);
         };
         Ok((!self.is_revoked(user, &password).await?).then_some(password))
+    }
+
+    pub(crate) async fn users_with_password(&self) -> Result<Vec<String>, DaemonStopped> {
+        let passwords = self.handle.query(|node, _| {
+            let kind = Kind::new(PASSWORD_KIND);
+            let issued = |object: &ObjectState| {
+                let PasswordRecord { created_s, .. } = record_of(object)?;
+                Some((user_of(object)?.to_owned(), created_s))
+            };
+            Vec::from_iter(node.store().live(&kind).filter_map(|object| issued(object)))
+        });
+        let passwords = passwords.await?;
+        let api = &self.handle.api;
+        let rbac = api.rbac_cache.now(&*api.backend).await?;
+        let valid = passwords.into_iter().filter(|(user, created_s)| !rbac.revoked.covers(user, *created_s));
+        Ok(Vec::from_iter(BTreeSet::from_iter(valid.map(|(user, _)| user))))
     }
 
     /// A revocation deletes the passwords that it sees. This covers one that was set earlier on another side of a partition.

@@ -235,6 +235,9 @@ pub trait SessionStore: Send + Sync {
     /// Whether a session and its password still exist.
     fn is_valid<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<bool, DaemonStopped>>;
 
+    /// The users who have a valid password.
+    fn users_with_password(&self) -> BoxFuture<'_, Result<Vec<String>, DaemonStopped>>;
+
     /// Deletes a user's password and sessions. Returns whether there was a password.
     fn remove_user<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<bool, Status>>;
 }
