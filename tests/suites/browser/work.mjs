@@ -138,14 +138,14 @@ export async function editSecret({ user, api, place }) {
   await user.press('Edit');
   await user.sees('textarea');
   await user.look('edit');
-  const text = await user.find('textarea').inputValue();
-  await user.find('textarea').fill(`${text}# A draft.\n`);
+  await field(user, 'Value of password').fill('second-secret');
   await user.go('objects');
   await user.page.goBack();
   await user.sees('.draft');
-  assert.equal(await user.find('textarea').inputValue(), `${text}# A draft.\n`);
-  assert.ok(!(await user.stored()).includes('first-secret'));
-  await rewrite(user, 'first-secret', 'second-secret');
+  assert.equal(await field(user, 'Value of password').inputValue(), 'second-secret');
+  const stored = await user.stored();
+  assert.deepEqual(['first-secret', 'second-secret'].filter(value => stored.includes(value) || stored.includes(btoa(value))), []);
+  await user.press('Review');
   await user.press('Save');
   await user.sees('.note', 'keys is saved');
   assert.deepEqual((await api.get(`${core(place)}/secrets/keys`)).data, { password: btoa('second-secret') });
@@ -237,7 +237,7 @@ export const STEPS = [
   ['a dropped manifest is deployed after a preview, as one operation', deployManifest],
   ['a Compose file is deployed', deployCompose],
   ["an edit that meets someone else's shows both", editConfigMap],
-  ['a Secret is hidden, shown and edited as text', editSecret],
+  ['a Secret is hidden, shown and edited in a field', editSecret],
   ["an image's tag is changed, and that is undone", changeImageAndUndo],
   ['a deleted object comes back from the trash, and the trash is emptied', trash],
   ["an application's page has its address, and its logs are searched and saved", application],

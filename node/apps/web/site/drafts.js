@@ -3,10 +3,11 @@
 // Browsers write session storage to disk to restore closed tabs, so variables and Secrets are kept in memory only.
 
 import { hold } from './drawing.js';
+import { session } from './session.js';
 
 /**
  * @typedef {Record<string, any>} State
- * @typedef {{ fields: State, secrets?: State }} Draft `secrets` do not survive a reload.
+ * @typedef {{ fields?: State, secrets?: State }} Draft `secrets` do not survive a reload.
  */
 
 const STORAGE_PREFIX = 'skein.draft ';
@@ -74,7 +75,7 @@ function save(page, draft) {
   if (!draft) return;
   const hasLostSecrets = Boolean(draft.secrets);
   const json = JSON.stringify({ ...draft.fields, hasLostSecrets });
-  const isStored = !MENTIONS_SECRET.test(json) && tryToStore(STORAGE_PREFIX + page, json);
+  const isStored = Boolean(draft.fields) && !MENTIONS_SECRET.test(json) && tryToStore(STORAGE_PREFIX + page, json);
   drafts.set(page, { draft, isFullyStored: isStored && !hasLostSecrets });
 }
 
@@ -98,5 +99,6 @@ const saveAll = () => savers.forEach(saver => saver());
 document.addEventListener('visibilitychange', saveAll);
 addEventListener('beforeunload', event => {
   saveAll();
-  if ([...drafts.values()].some(({ isFullyStored }) => !isFullyStored)) event.preventDefault();
+  // A login reloads the page, and must not ask whoever logs in about the last user's drafts.
+  if (session.key && [...drafts.values()].some(({ isFullyStored }) => !isFullyStored)) event.preventDefault();
 });

@@ -1,4 +1,4 @@
-// Edits one object as YAML: write, review the difference, save.
+// Edits one object as YAML, or a Secret's values in fields: write, review the difference, save.
 //
 // Nobody's edit is overwritten unseen. Each save names the version that it was compared with, and an object that differs
 // from the one that the edit began with leads to a view of both edits. A change of its status does not count.
@@ -8,9 +8,10 @@ import { tell } from './dialogs.js';
 import { compare, difference, isEqual, merge } from './diff.js';
 import { h } from './dom.js';
 import { draftNotice, outcome, step, textField, working } from './form.js';
-import { button, notes } from './parts.js';
+import { button, foldable, notes } from './parts.js';
+import { dataFromValues, secretFields, valuesFromData } from './secret-fields.js';
 import { listed } from './words.js';
-import { LAST_APPLIED, editable, parse, print } from './yaml.js';
+import { LAST_APPLIED, isSecret, parse, print, readable, withoutManagedState } from './yaml.js';
 
 /** How often a save is tried while the object's version keeps changing under it. */
 const TRIES_LIMIT = 4;
@@ -18,20 +19,46 @@ const CONFLICT = 409;
 
 /** Begins an edit. `state.base` is set until it ends. */
 export async function beginEdit(state, object) {
-  const base = editable(object);
-  const [text] = await print(base);
-  Object.assign(state, { base, baseText: text, text, version: state.version + 1 });
+  const base = withoutManagedState(object);
+  const form = await formOf(base);
+  Object.assign(state, { base, baseText: form.text, ...form, version: state.version + 1 });
   Object.assign(state, { isRestored: false, review: undefined, meeting: undefined });
 }
 
-export const toDraft = ({ base, baseText, text }) => (base && text !== baseText ? { fields: { base, baseText, text } } : undefined);
+/** Resolves to the `text` and the `values` that the editor shows of an object. YAML would change a value that is typed without quotes. */
+async function formOf(object) {
+  const { data, ...rest } = object;
+  const [text] = await print(isSecret(object) ? rest : object);
+  return { text, values: isSecret(object) ? valuesFromData(data) : undefined };
+}
+
+/** Resolves to the object that the editor's form describes. */
+async function objectOf({ text, values }) {
+  const { objects = [] } = await parse(text);
+  if (objects.length !== 1) throw new Error('The text must be one object. To add others, use Deploy.');
+  const [object] = objects;
+  if (!values) return object;
+  if ('data' in object || 'stringData' in object) throw new Error("Enter a Secret's values in the fields, not in the YAML.");
+  return { ...object, data: dataFromValues(values) };
+}
+
+export function toDraft({ base, baseText, text, values }) {
+  if (!base) return undefined;
+  const hasNewValues = values && !isEqual(values.map(({ key, base64 }) => [key, base64]), Object.entries(base.data));
+  if (text === baseText && !hasNewValues) return undefined;
+  const form = { base, baseText, text, values };
+  return values ? { secrets: form } : { fields: form };
+}
+
+const printReadable = (...objects) => print(...objects.map(readable));
 
 /** Sends the edit, or fills `state.meeting` and resolves to undefined if someone else has changed the object. */
 async function submit(state, path, mine, isDry) {
   for (let tries = 1; ; tries++) {
     const current = await readIfThere(path);
     if (!current) throw new Error('It was deleted meanwhile. Copy your text, or bring it back from the trash.');
-    if (!isEqual(editable(current), state.base)) return meet(state, mine, editable(current));
+    const theirs = withoutManagedState(current);
+    if (!isEqual(theirs, state.base)) return meet(state, mine, theirs);
     const { uid, resourceVersion, annotations } = current.metadata;
     const body = { ...mine, metadata: { ...mine.metadata, uid, resourceVersion }, status: current.status };
     const applied = annotations?.[LAST_APPLIED];
@@ -50,18 +77,16 @@ async function submit(state, path, mine, isDry) {
 async function meet(state, mine, theirs) {
   const clashes = [];
   const both = merge(state.base, mine, theirs, clashes);
-  const [base, own, other, text] = await print(state.base, mine, theirs, both);
-  state.meeting = { theirs, text, clashes, own: compare(base, own), other: compare(base, other) };
+  const [base, own, other] = await printReadable(state.base, mine, theirs);
+  state.meeting = { theirs, form: await formOf(both), clashes, own: compare(base, own), other: compare(base, other) };
   state.review = undefined;
 }
 
 async function review(state, path) {
-  const { objects = [] } = await parse(state.text);
-  if (objects.length !== 1) throw new Error('The text must be one object. To add others, use Deploy.');
-  const [mine] = objects;
+  const mine = await objectOf(state);
   const tried = await submit(state, path, mine, true);
   if (!tried) return;
-  const lines = compare(...(await print(state.base, editable(tried.saved))));
+  const lines = compare(...(await printReadable(state.base, withoutManagedState(tried.saved))));
   state.review = { mine, lines, warnings: tried.warnings };
 }
 
@@ -78,9 +103,9 @@ export function editor(state, path) {
   const set = fields => working(state, () => Object.assign(state, fields));
   const buttons = (...all) => [outcome(state), h('div.buttons.below', {}, all)];
   if (state.meeting) {
-    const { theirs, text, clashes, own, other } = state.meeting;
+    const { theirs, form, clashes, own, other } = state.meeting;
     const keepBoth = working(state, () => {
-      Object.assign(state, { base: theirs, text, version: state.version + 1, meeting: undefined });
+      Object.assign(state, { base: theirs, ...form, version: state.version + 1, meeting: undefined });
       return review(state, path);
     });
     const side = (title, lines) => h('div', {}, h('h3', {}, title), difference(lines));
@@ -108,5 +133,11 @@ export function editor(state, path) {
   }
   const next = button('Review', working(state, () => review(state, path)), 'button.main');
   const cancel = set({ base: undefined });
-  return step('Edit', draftNotice(state, cancel), textField('YAML', state), buttons(next, button('Cancel', cancel)));
+  const fields = state.values ? secretForm(state) : textField('YAML', state);
+  return step('Edit', draftNotice(state, cancel), fields, buttons(next, button('Cancel', cancel)));
+}
+
+function secretForm(state) {
+  const yaml = foldable('metadata', 'Labels and annotations', () => textField('YAML', state, { rows: 10 }), state.text !== state.baseText);
+  return [secretFields(state), h('div.options', {}, yaml)];
 }

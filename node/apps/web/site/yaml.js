@@ -19,14 +19,23 @@ export async function print(...objects) {
 export const isSecret = ({ apiVersion, kind }) => apiVersion === 'v1' && kind === 'Secret';
 
 /** An object without what the cluster keeps up to date, and with a Secret's text decoded. */
-export function editable(object) {
+export const editable = object => readable(withoutManagedState(object));
+
+/** An object without what the cluster keeps up to date. A Secret always has `data`. */
+export function withoutManagedState(object) {
   const { status, ...rest } = structuredClone(object);
   for (const field of SET_BY_CLUSTER) delete rest.metadata[field];
   delete rest.metadata.annotations?.[LAST_APPLIED];
   if (!Object.keys(rest.metadata.annotations ?? {}).length) delete rest.metadata.annotations;
-  if (!isSecret(rest)) return rest;
-  const values = Object.entries(rest.data ?? {}).map(([key, base64]) => ({ key, base64, text: decoded(base64) }));
-  delete rest.data;
+  if (isSecret(rest)) rest.data ??= {};
+  return rest;
+}
+
+/** An object with a Secret's text decoded. */
+export function readable(object) {
+  if (!isSecret(object)) return object;
+  const { data, ...rest } = object;
+  const values = Object.entries(data ?? {}).map(([key, base64]) => ({ key, base64, text: decoded(base64) }));
   for (const [field, some] of Map.groupBy(values, ({ text }) => (text === undefined ? 'data' : 'stringData'))) {
     rest[field] = Object.fromEntries(some.map(({ key, base64, text }) => [key, text ?? base64]));
   }

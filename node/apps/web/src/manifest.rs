@@ -24,6 +24,9 @@ pub enum ManifestError {
     /// An object lacks a field.
     #[error("the document at line {0} needs a text for {1}; a Compose file needs services instead")]
     Incomplete(usize, &'static str),
+    /// A value of a Secret or a ConfigMap would lose text, which YAML reads as a tag or a comment.
+    #[error("line {line}: YAML drops text that begins with ! or #; put the value of {key} in quotes")]
+    UnquotedValue { line: usize, key: String },
     /// It has too many objects.
     #[error("the text has more than {MAX_OBJECTS} objects; apply it with kubectl")]
     TooMany,
@@ -48,6 +51,9 @@ pub fn parse(text: &str, decode: impl Fn(&str) -> Result<Value, String>) -> Resu
             if let Some(field) = lacking(&object) {
                 return Err(ManifestError::Incomplete(line, field));
             }
+            if let Some((index, key)) = unquoted_value(&object, document) {
+                return Err(ManifestError::UnquotedValue { line: line + index, key: key.to_owned() });
+            }
             if objects.len() == MAX_OBJECTS {
                 return Err(ManifestError::TooMany);
             }
@@ -68,6 +74,34 @@ fn lacking(object: &Value) -> Option<&'static str> {
         ("metadata.namespace", namespace.is_null() || *namespace == "" || is_step(namespace)),
     ];
     fields.into_iter().find(|(_, is_there)| !is_there).map(|(field, _)| field)
+}
+
+/// The index of the first line in which a Secret or a ConfigMap has lost the start of a value, and the value's key.
+fn unquoted_value<'a>(object: &'a Value, document: &str) -> Option<(usize, &'a str)> {
+    if object["kind"] != "Secret" && object["kind"] != "ConfigMap" {
+        return None;
+    }
+    let mut values = ["data", "stringData"].into_iter().filter_map(|field| object[field].as_object()).flatten();
+    values.find_map(|(key, value)| {
+        let text = if value.is_null() { "" } else { value.as_str()? };
+        let index =
+            document.lines().position(|line| after_key(line, key).is_some_and(|rest| has_lost_start(rest, text)))?;
+        Some((index, key.as_str()))
+    })
+}
+
+/// What follows `key:` in a line.
+fn after_key<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+    let (before, rest) = line.split_once(&format!("{key}: "))?;
+    (before.trim().is_empty() || before.trim_end().ends_with(['{', ','])).then(|| rest.trim())
+}
+
+/// Whether `decoded` is what remains of `written` without a tag or a comment. YAML's own tags, such as `!!str`, are meant as tags.
+fn has_lost_start(written: &str, decoded: &str) -> bool {
+    if written.starts_with('#') {
+        return decoded.is_empty();
+    }
+    written.starts_with('!') && !written.starts_with("!!") && written.ends_with(decoded)
 }
 
 /// Each document with the number of its first line. `---` at the start of a line never belongs to a value.
@@ -106,6 +140,21 @@ mod tests {
             ["a", "b", "c"]
         );
         assert!(read("services:\n  web: {image: nginx}").unwrap().compose);
+    }
+
+    #[test]
+    fn a_value_that_yaml_would_drop_is_rejected() {
+        let secret = |values: &str| {
+            read(&format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: a}}\nstringData:\n  {values}"))
+        };
+        for values in ["pin: !pa55", "pin: #pa55", "pin: !pa55 word", "{a: b, pin: !pa55 }"] {
+            assert_eq!(secret(values), Err(ManifestError::UnquotedValue { line: 5, key: "pin".into() }), "{values}");
+        }
+        for values in
+            ["pin: '!pa55'", "pin: ''", "pin: !!str 12", "pin: a # !b", "pin: |\n    pin: !secret a", "pin: # a\n    b"]
+        {
+            assert!(secret(values).is_ok(), "{values}");
+        }
     }
 
     #[test]
