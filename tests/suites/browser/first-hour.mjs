@@ -148,7 +148,7 @@ async function typedProject({ user, api }) {
   await user.sees('.timeline li', 'Stopped web in typed');
   assert.equal(await run('docker ps --quiet --filter name=typed'), '');
   assert.match(await run(`cd ${folder}; skein compose logs`), /web is up/);
-  await user.sees('section', 'Log of web before it stopped', 'web is up');
+  await user.sees('.log p', 'web is up');
   await act(user, 'Start', user.find('.top'), 'This starts web');
   await serves(user, 'web', 'version', '2');
   await user.press('Roll back');

@@ -6,7 +6,7 @@ import { IS_LONG, until } from './lab.mjs';
 import { APPS, MARKUP } from './objects.mjs';
 
 /** The buttons that change nothing. */
-const HARMLESS = /^(Look from .+|Show \d+ more|Warnings|All|Save logs)$/;
+const HARMLESS = /^(Look from .+|Show \d+ more|Warnings|All|Save logs|Time range)$/;
 
 /** Each page, and what shows that it is complete for a user who sees the namespace shop. */
 const PAGES = [

@@ -19,6 +19,8 @@ import { age, bytes, moment, shortened } from './words.js';
 const EXITS_LIFE_MS = 4000;
 const LOG_LIFE_MS = 15_000;
 const LINE_CHARS_LIMIT = 4000;
+/** The most lines that a node serves of such a log. */
+const SERVED_LINES = 500;
 /** How many other exits are shown before "Show more". */
 const OTHERS_LIMIT = 10;
 const STAMPED = /^(\d{4}-\d\d-\d\dT[\d:.]+Z) ?(.*)$/s;
@@ -106,7 +108,7 @@ export function crashPage(namespace, kind, name, id) {
  * @param {string} container
  * @param {string[]} lines Each begins with its time.
  */
-export function endedLog(container, lines) {
+function endedLog(container, lines) {
   /** @param {string} line */
   const row = line => {
     const [, stamp = '', words = line] = STAMPED.exec(line) ?? [];
@@ -115,7 +117,8 @@ export function endedLog(container, lines) {
     return h('p', {}, Number.isFinite(time) && h('b', {}, `${secondsFormat.format(time)} `), plain);
   };
   const all = lines.length ? lines.map(row) : h('p.soft', {}, 'It wrote nothing.');
-  return h('div.log.ended', { role: 'log', 'aria-label': `Last lines of ${container}`, tabindex: 0 }, h('div', {}, all));
+  const log = h('div.log.ended', { role: 'log', 'aria-label': `Last lines of ${container}`, tabindex: 0 }, h('div', {}, all));
+  return [log, lines.length >= SERVED_LINES && h('p.line', {}, `These are its last ${lines.length} lines.`)];
 }
 
 /** @param {Exit} exit */

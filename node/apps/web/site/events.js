@@ -6,7 +6,7 @@ import { empty, filter, pageState, rows, section, soft, top, whenLoaded } from '
 import { EVENTS } from './resources.js';
 import { linkTo } from './routes.js';
 import { watched, watchedWidely } from './watch.js';
-import { clock, shortened } from './words.js';
+import { clock, count, shortened } from './words.js';
 
 /** How many of an object's messages are shown, the newest, and how many characters of each. */
 const MESSAGES_LIMIT = 4;
@@ -57,23 +57,25 @@ function eventList(events, limit) {
 function row([key, events]) {
   const [object, time] = [objectOf(events[0]), timeOf(events[0])];
   const href = linkTo(object);
+  const omitted = events.length - MESSAGES_LIMIT;
+  const more = omitted > 0 && h('p.soft', {}, `and ${count(omitted, 'earlier event')}`);
   const place = [object.kind, object.namespace].filter(Boolean).join(' in ');
   return h(
     'li',
     { key },
     h('time', { datetime: time, title: time }, clock(time)),
     h('div.name', {}, h(href ? 'a' : 'span', { href }, object.name || 'unnamed'), soft(place)),
-    h('div.messages', {}, events.slice(0, MESSAGES_LIMIT).reverse().map(message)),
+    h('div.messages', {}, events.slice(0, MESSAGES_LIMIT).reverse().map(message), more),
   );
 }
 
-function message({ type, reason, message = '', count }) {
+function message({ type, reason, message = '', count: times }) {
   const isWarning = type === 'Warning';
   return h(
     'p',
     {},
     h(isWarning ? 'b.warning' : 'span.soft', {}, isWarning && h('span.unseen', {}, 'Warning: '), reason),
     ` ${shortened(message, MESSAGE_CHARS_LIMIT)}`,
-    count > 1 && soft(` (${count} times)`),
+    times > 1 && soft(` (${times} times)`),
   );
 }

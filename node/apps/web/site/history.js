@@ -36,7 +36,9 @@ export function historyPage(kind, namespace, name) {
     const change = item => (item.merge ? mergeCard(item, items) : operation(item));
     const row = item => (item.id ? change(item) : incident(item));
     const none = empty('No changes', text ? 'None matches the filter.' : 'What users change appears here.');
-    return shown.length ? rows('ol.timeline', shown, row, FIRST_LIMIT) : none;
+    const isTruncated = Math.max(items.length, incidents.value?.items.length ?? 0) >= OPERATIONS_LIMIT;
+    const truncation = `Only the last ${OPERATIONS_LIMIT} changes and incidents are listed and filtered. skein history has more.`;
+    return [shown.length ? rows('ol.timeline', shown, row, FIRST_LIMIT) : none, isTruncated && h('p.line', {}, truncation)];
   };
   const line = name ? [h('span', {}, `of ${named({ kind, namespace, name })}`)] : [];
   return [

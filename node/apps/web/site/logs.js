@@ -1,174 +1,170 @@
-// Follows the logs of several containers, and shows them as one in the order of their lines' times.
+// The section with an object's logs: searching them, choosing a time range, and saving them.
 
-import { coloured } from './ansi.js';
-import { stream } from './api.js';
-import { attempt } from './dialogs.js';
+import { tell, tellProgress } from './dialogs.js';
 import { embed, h } from './dom.js';
 import { draw, hold } from './drawing.js';
 import { allowed } from './facts.js';
-import { button, pageState } from './parts.js';
-import { PODS, objectPath, sub } from './resources.js';
-import { byMetadata, shortened } from './words.js';
+import { byTime, matches, readLog } from './log-reader.js';
+import { logSources } from './log-sources.js';
+import { LogView } from './log-view.js';
+import { button, labelled, notes, pageState } from './parts.js';
+import { PODS, sub } from './resources.js';
+import { messageOf } from './task.js';
+import { count } from './words.js';
 
-/** How many containers are followed; the page says so if there are more. */
-const SOURCES_LIMIT = 8;
-/** How many lines are kept, the newest, and how many characters of each. */
-const LINES_LIMIT = 2000;
-const LINE_CHARS_LIMIT = 4000;
-/** How many earlier lines of each container are fetched. */
-const TAIL_LINES = 200;
-/** How many earlier lines of each container are searched, or saved. */
-const SEARCHED_LINES = 50_000;
-/** A search reads the logs again, so it waits for this pause in the typing. */
+/**
+ * @typedef {import('./log-sources.js').LogSource} LogSource
+ * @typedef {import('./log-sources.js').TimeRange} TimeRange
+ * @typedef {{ search: string, since: string, until: string }} LogFilter The times are local, as their fields have them.
+ * @typedef {{ typed: LogFilter, applied: LogFilter, showsRange: boolean, timer: number }} LogState
+ */
+
+/** How many present containers are followed, and how many earlier ones are shown. The section says so if there are more. */
+const FOLLOWED_LIMIT = 8;
+const EARLIER_LIMIT = 24;
+/** A new filter reads the logs again, so it waits for this pause in the typing. */
 const TYPING_MS = 300;
 /** How long the logs may take to arrive for saving, and how long the browser has to take the file. */
-const SAVE_LIMIT_MS = 60_000;
-/** A log that breaks off is read again after this pause, for as long as it is shown. */
-const RETRY_MS = 3000;
-/** Lines are collected for this long, so that a flood costs one layout and not one for each line. */
-const BATCH_MS = 100;
-/** The view follows new lines while it is scrolled this close to the end. */
-const NEAR_END_PX = 40;
-const STAMPED = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?Z ?(.*)$/s;
-const timeFormat = new Intl.DateTimeFormat([], { timeStyle: 'medium', hourCycle: 'h23' });
-const ESCAPE_SEQUENCE = /\x1b\[[0-9;?]*[a-zA-Z]/g;
+const SAVE_LIMIT_MS = 120_000;
+/** The lines to save are sorted in memory. More characters than this fail. */
+const SAVE_CHARS_LIMIT = 100_000_000;
+const NO_FILTER = { search: '', since: '', until: '' };
 
-/** The section with the logs of an object's pods. */
-export function logs(about, pods) {
-  if (!allowed('get', sub(PODS, 'log'), about.namespace)) return false;
-  const state = pageState('logs', { sought: '', timer: 0 });
-  const view = hold(`logs ${about.path} ${state.sought}`, signal => new LogView(about.name, state.sought, signal));
-  const sources = pods.toSorted(byMetadata).flatMap(pod => sourcesOf(pod, about));
-  // Of a CronJob's many finished pods, the running ones matter most.
-  sources.sort((a, b) => b.isRunning - a.isRunning);
-  view.follow(sources.slice(0, SOURCES_LIMIT));
-  const onsave = () => attempt(() => save(about.name, sources.slice(0, SOURCES_LIMIT), state.sought), 'Saved.');
-  const note = `These are ${SOURCES_LIMIT} of ${sources.length} containers. Open a pod to see its own logs.`;
+/**
+ * @param {import('./log-sources.js').LogOwner} owner
+ * @param {import('./log-sources.js').LogPod[]} pods
+ * @param {import('./log-sources.js').LogService[]} [services] Only of a Compose project.
+ */
+export function logs(owner, pods, services) {
+  if (!allowed('get', sub(PODS, 'log'), owner.namespace)) return false;
+  /** @type {LogState} */
+  const state = pageState('logs', { typed: { ...NO_FILTER }, applied: NO_FILTER, showsRange: false, timer: 0 });
+  const search = state.applied.search.trim().toLowerCase();
+  const range = rangeOf(state.applied);
+  const { current, earlier, warnings, isLoading } = logSources(owner, pods, services, range);
+  const [followed, shownEarlier] = [current.slice(0, FOLLOWED_LIMIT), earlier.slice(0, EARLIER_LIMIT)];
+  // A container that has ended returns as an earlier one, and the view must not have its lines twice.
+  const key = JSON.stringify([owner.path, search, range, shownEarlier.map(source => source.key)]);
+  /** @type {LogView} */
+  const view = hold(`logs ${key}`, (/** @type {AbortSignal} */ signal) => new LogView(owner.name, search, range, signal));
+  view.follow([...followed, ...shownEarlier], isLoading);
+  const all = [...current, ...earlier];
+  const shown = followed.length + shownEarlier.length;
+  const omissions = [...(shown < all.length ? [`These are ${shown} of ${all.length} containers.`] : []), ...view.omissions()];
+  const onsave = () => save(owner.name, all, search, range, warnings);
+  const searchAttributes = { type: 'search', placeholder: 'Search the logs', 'aria-label': 'Search the logs' };
+  const saveButton = all.length > 0 && !isLoading && button('Save logs', onsave);
+  const controls = [filterField(state, 'search', searchAttributes), rangeToggle(state), saveButton];
   return h(
     'section',
     { key: 'logs', id: 'logs' },
-    h('div.heading', {}, h('h2', {}, 'Logs'), searchField(state), sources.length > 0 && button('Save logs', onsave)),
+    h('div.heading', {}, h('h2', {}, 'Logs'), controls),
+    state.showsRange && rangeFields(state),
     embed(view.element),
-    sources.length > SOURCES_LIMIT && h('p.line', {}, note),
+    omissions.length > 0 && h('p.line.omitted', {}, `${omissions.join(' ')} “Save logs” has all lines.`),
+    notes([...view.errors(), ...warnings]),
   );
 }
 
-function searchField(state) {
-  const oninput = ({ target }) => {
+/**
+ * @param {LogFilter} filter
+ * @returns {TimeRange}
+ */
+function rangeOf({ since, until }) {
+  // A year is small while it is being typed.
+  const toMs = (/** @type {string} */ time, /** @type {number} */ extraMs) =>
+    (Date.parse(time) > 0 ? Date.parse(time) + extraMs : undefined);
+  // The last second belongs to the range.
+  return { sinceMs: toMs(since, 0), untilMs: toMs(until, 999) };
+}
+
+/**
+ * @param {LogState} state
+ * @param {keyof LogFilter} name
+ * @param {object} attributes
+ */
+function filterField(state, name, attributes) {
+  const oninput = (/** @type {{ target: HTMLInputElement }} */ { target }) => {
+    state.typed[name] = target.value;
     clearTimeout(state.timer);
     state.timer = setTimeout(() => {
-      state.sought = target.value.trim().toLowerCase();
+      state.applied = { ...state.typed };
       draw();
     }, TYPING_MS);
   };
-  return h('input.filter', { type: 'search', placeholder: 'Search the logs', 'aria-label': 'Search the logs', oninput });
+  return h('input.filter', { ...attributes, oninput });
 }
 
-const holds = (text, sought) => !sought || text.replace(ESCAPE_SEQUENCE, '').toLowerCase().includes(sought);
-
-/** Downloads the lines that hold `sought`, container by container, with their times. */
-async function save(name, sources, sought) {
-  const [lines, signal] = [[], AbortSignal.timeout(SAVE_LIMIT_MS)];
-  for (const { path, container, label } of sources) {
-    const query = new URLSearchParams({ container, timestamps: true, tailLines: SEARCHED_LINES });
-    const online = line => holds(STAMPED.exec(line)?.[3] ?? line, sought) && lines.push(`${label} ${line}\n`.trimStart());
-    await stream(`${path}?${query}`, online, signal);
-  }
-  if (signal.aborted) throw new Error('The logs did not arrive in time. Use skein logs instead.');
-  const href = URL.createObjectURL(new Blob(lines, { type: 'text/plain' }));
-  h('a', { href, download: `${name}.log` }).click();
-  setTimeout(() => URL.revokeObjectURL(href), SAVE_LIMIT_MS);
+/** @param {LogState} state */
+function rangeToggle(state) {
+  const onpress = () => {
+    state.showsRange = !state.showsRange;
+    Object.assign(state.typed, { since: '', until: '' });
+    state.applied = { ...state.typed };
+    draw();
+  };
+  return h('button', { type: 'button', 'aria-pressed': `${state.showsRange}`, onpress }, 'Time range');
 }
 
-/** The containers of a pod that have a log. */
-function sourcesOf({ metadata, status }, about) {
-  const containers = [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
-  const podLabel = about.kind !== 'Pod' && metadata.name.split('-').at(-1);
-  return containers
-    .filter(({ state, lastState }) => state?.running || state?.terminated || lastState?.terminated)
-    .map(({ name, state, restartCount }) => ({
-      key: `${metadata.uid} ${name}`,
-      path: `${objectPath(PODS, metadata)}/log`,
-      container: name,
-      label: about.kind === 'Compose project' ? name : [podLabel, containers.length > 1 && name].filter(Boolean).join('/'),
-      isRunning: Boolean(state?.running),
-      // While this stays the same, a container that does not run writes nothing new.
-      run: `${restartCount} ${Object.keys(state ?? {})}`,
-    }));
+/** @param {LogState} state */
+function rangeFields(state) {
+  const attributes = { type: 'datetime-local', step: 1, max: '9999-12-30T23:59:59' };
+  const fields = [labelled('From', filterField(state, 'since', attributes)), labelled('Until', filterField(state, 'until', attributes))];
+  return h('div.fields.range', {}, fields);
 }
 
-class LogView {
-  #readers = new Map();
-  #batch = [];
-  #batchTimer = 0;
-  #sought;
-
-  constructor(name, sought, signal) {
-    this.#sought = sought;
-    // Screen readers would never finish announcing a busy log.
-    const attributes = { role: 'log', 'aria-live': 'off', 'aria-label': `Logs of ${name}`, tabindex: 0 };
-    this.element = h(sought ? 'div.log.searched' : 'div.log', attributes);
-    signal.addEventListener('abort', () => this.follow([]));
-  }
-
-  /** Reads these sources and no others. Lines that are shown stay. */
-  follow(sources) {
-    for (const [key, reader] of this.#readers) {
-      if (sources.some(source => source.key === key)) continue;
-      reader.stop.abort();
-      this.#readers.delete(key);
+/**
+ * Downloads all lines of the range that match, and says what came of it.
+ * @param {string} name
+ * @param {LogSource[]} sources
+ * @param {string} search
+ * @param {TimeRange} range
+ * @param {string[]} warnings
+ */
+async function save(name, sources, search, range, warnings) {
+  tellProgress('Reading the logs…');
+  try {
+    const { lines, errors } = await readAll(sources, search, range);
+    const doubts = [...errors, ...warnings];
+    if (!lines.length) {
+      const reason = search ? 'no line has that text' : 'there are no lines';
+      return tell([`Nothing was saved: ${reason}.`, ...doubts].join(' '), { failed: true });
     }
-    for (const source of sources) {
-      if (!this.#readers.has(source.key)) this.#readers.set(source.key, { stop: new AbortController(), retryAt: 0 });
-      const reader = this.#readers.get(source.key);
-      const hasMore = source.isRunning || reader.finishedRun !== source.run;
-      if (hasMore && Date.now() >= reader.retryAt) this.#read(source, reader);
-    }
+    const href = URL.createObjectURL(new Blob(lines, { type: 'text/plain' }));
+    h('a', { href, download: `${name}.log` }).click();
+    setTimeout(() => URL.revokeObjectURL(href), SAVE_LIMIT_MS);
+    const summary = `Saved ${count(lines.length, search ? 'matching line' : 'line')}.`;
+    tell([summary, ...doubts].join(' '), { stays: doubts.length > 0 });
+  } catch (error) {
+    tell(messageOf(error), { failed: true });
   }
+}
 
-  async #read({ path, container, label, run }, reader) {
-    reader.retryAt = Infinity;
-    const shownUntil = reader.time ?? '';
-    const tailLines = this.#sought ? SEARCHED_LINES : TAIL_LINES;
-    const query = new URLSearchParams({ container, follow: true, timestamps: true, tailLines });
-    // The API takes whole seconds, so some lines come again.
-    if (shownUntil) query.set('sinceTime', `${shownUntil.split('.')[0]}Z`);
-    const online = line => {
-      const [, seconds, fraction = '', text = line] = STAMPED.exec(line) ?? [];
-      const time = seconds ? `${seconds}.${fraction.padEnd(9, '0')}` : reader.time;
-      if (seconds && time <= shownUntil) return;
-      Object.assign(reader, { time, complaint: undefined });
-      if (holds(text, this.#sought)) this.#add({ time, label, text });
+/**
+ * @param {LogSource[]} sources
+ * @param {string} search
+ * @param {TimeRange} range
+ */
+async function readAll(sources, search, range) {
+  /** @type {{ time: string, text: string }[]} */
+  const lines = [];
+  const errors = [];
+  const overflow = new AbortController();
+  const signal = AbortSignal.any([overflow.signal, AbortSignal.timeout(SAVE_LIMIT_MS)]);
+  let chars = 0;
+  for (const source of sources) {
+    const online = (/** @type {import('./log-reader.js').LogLine} */ line) => {
+      if (!matches(line, search)) return;
+      lines.push({ time: line.time, text: `${source.label} ${line.raw}\n`.trimStart() });
+      chars += line.raw.length;
+      if (chars > SAVE_CHARS_LIMIT) overflow.abort();
     };
     try {
-      await stream(`${path}?${query}`, online, reader.stop.signal);
-      reader.finishedRun = run;
-    } catch ({ message }) {
-      if (reader.complaint !== message) this.#add({ label, text: message, isComplaint: true });
-      reader.complaint = message;
+      await readLog(source, range, online, signal);
+    } catch (error) {
+      errors.push(`The log of ${source.label || source.container} is incomplete: ${messageOf(error)}`);
     }
-    reader.retryAt = Date.now() + RETRY_MS;
+    if (signal.aborted) throw new Error('Nothing was saved: the logs are too long. Choose a time range, or use skein logs.');
   }
-
-  #add(line) {
-    if (this.#batch.push(line) >= 2 * LINES_LIMIT) this.#batch.splice(0, LINES_LIMIT);
-    this.#batchTimer ||= setTimeout(() => this.#show(), BATCH_MS);
-  }
-
-  #show() {
-    const { element } = this;
-    const isAtEnd = element.scrollHeight - element.scrollTop - element.clientHeight < NEAR_END_PX;
-    for (const { time, label, text, isComplaint } of this.#batch.splice(0)) {
-      const date = time && new Date(`${time.split('.')[0]}Z`);
-      const stamp = date && h('time', { title: date.toLocaleString() }, `${timeFormat.format(date)} `);
-      const row = h(isComplaint ? 'p.soft' : 'p', {}, stamp, label && h('b', {}, `${label} `), coloured(shortened(text, LINE_CHARS_LIMIT)));
-      let before = element.lastChild;
-      row.time = time ?? before?.time;
-      while (before && before.time > row.time) before = before.previousSibling;
-      element.insertBefore(row, before ? before.nextSibling : element.firstChild);
-    }
-    for (let extra = element.childElementCount - LINES_LIMIT; extra > 0; extra--) element.firstChild.remove();
-    if (isAtEnd) element.scrollTop = element.scrollHeight;
-    this.#batchTimer = 0;
-  }
+  return { lines: lines.sort(byTime).map(({ text }) => text), errors };
 }

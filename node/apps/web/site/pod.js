@@ -6,7 +6,7 @@ import { h } from './dom.js';
 import { eventsAbout } from './events.js';
 import { workloadGraphs } from './graphs.js';
 import { logs } from './logs.js';
-import { annotations, button, crumbs, facts, linkButton, loading, missing, section, stateWord, top } from './parts.js';
+import { annotations, button, crumbs, facts, linkButton, missing, section, stateWord, top, whenLoaded } from './parts.js';
 import { why } from './pods.js';
 import { PODS, objectPath } from './resources.js';
 import { link, linkTo, yamlLink } from './routes.js';
@@ -21,7 +21,7 @@ export function podPage(namespace, name) {
   if (!namespace || !name) return missing();
   const list = watched(PODS, namespace);
   const pod = list.items.find(pod => pod.metadata.name === name);
-  if (!pod) return list.loaded ? missing(name) : [top(name, []), loading()];
+  if (!pod) return list.loaded ? [missing(name), terminalSection(undefined)] : [top(name, []), whenLoaded(list, 'pods')];
   const about = { kind: 'Pod', namespace, name, path: objectPath(PODS, pod.metadata) };
   const listed = allPods().find(pod => pod.name === name && pod.workload.about.namespace === namespace);
   const owner = listed?.workload.about.kind === 'Pod' ? undefined : listed?.workload.about;

@@ -1,6 +1,6 @@
 // The services of a Compose project, each with its buttons, and below them their logs and a terminal.
 
-import { crashLink, endedLog } from './crash.js';
+import { crashLink } from './crash.js';
 import { h } from './dom.js';
 import { draw } from './drawing.js';
 import { allowed } from './facts.js';
@@ -17,8 +17,7 @@ import { age, listed } from './words.js';
 
 /**
  * @typedef {import('./project.js').Service} Service
- * @typedef {{ metadata: { name: string, labels?: Record<string, string> },
- *   status?: { containerStatuses?: { name: string, state?: { running?: { startedAt: string } } }[] } }} Pod
+ * @typedef {import('./log-sources.js').LogPod & { metadata: { labels?: Record<string, string> } }} Pod
  * @typedef {{ logsOf?: string, terminal?: { pod: string, container: string, opened: number } }} Chosen
  */
 
@@ -47,7 +46,7 @@ export function serviceSections(namespace, services) {
   const terminalPod = pods.find(({ metadata }) => metadata.name === chosen.terminal?.pod);
   return [
     section('Services', rows('ul.entries.members', services, row)),
-    terminalPod && terminalSection(/** @type {any} */ (terminalPod), chosen.terminal),
+    chosen.terminal && terminalSection(terminalPod, chosen.terminal),
     projectLogs(namespace, services, pods, chosen),
   ];
 }
@@ -123,9 +122,7 @@ function projectLogs(namespace, services, pods, chosen) {
     draw();
   };
   const narrowed = one && h('p.line', {}, `These are the logs of ${one.name}.`, button('Show all services', showAll, 'button.plain'));
-  const stopped = (one ? [one] : services).filter(({ lastLines }) => lastLines.length > 0);
-  const kept = stopped.map(({ name, lastLines }) => section(`Log of ${name} before it stopped`, endedLog(name, lastLines)));
-  return [logs(about, own), narrowed, kept];
+  return [logs(about, own, one ? [one] : services), narrowed];
 }
 
 /**

@@ -29,7 +29,7 @@ import { projectEntry, readiness } from './workloads.js';
 
 /**
  * @typedef {{ name: string, image: string, state: string, word: string, machines: string[], kind: string,
- *   workload: string, addresses: string[], ties: string[], stage: string, lastLines: string[],
+ *   workload: string, container: string, addresses: string[], ties: string[], stage: string, lastLines: string[],
  *   running: { pod: string, container: string }[] }} Service
  * @typedef {{ name: string, home?: string, ignore: string[], isPasted: boolean, isEditable: boolean, places: string[] }} Origin
  * @typedef {{ text: string, command: string, button?: { action: string, claim: string } }} Remedy
@@ -124,6 +124,7 @@ export function projectPage(namespace) {
     troubles((/** @type {{ about?: { namespace: string } }} */ { about }) => about?.namespace === namespace),
     whenAnswered({ value: project, error }, 'the project', show),
     operations.length > 0 && section('Changes', rows('ol.timeline', operations, operation, SHOWN_OPERATIONS_LIMIT)),
+    history.value?.items.length >= OPERATIONS_LIMIT && h('p.line', {}, h('a', { href: link('history') }, 'Earlier changes are in History')),
   ];
 }
 

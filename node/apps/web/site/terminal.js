@@ -40,30 +40,41 @@ export const mayOpenTerminal = namespace =>
 
 /**
  * The section that offers a terminal in each running container, to those who may have one. With `first` it begins with
- * one open in that `container`, anew for each `opened`.
+ * one open in that `container`, anew for each `opened`. `pod` is undefined if it is gone; an open terminal then stays.
  */
-export function terminalSection({ metadata, status }, first) {
-  if (!mayOpenTerminal(metadata.namespace)) return false;
+export function terminalSection(pod, first) {
   const initial = { container: first?.container, opened: first?.opened ?? 0 };
-  const state = pageState(`terminal ${metadata.uid} ${initial.opened}`, initial);
+  const state = pageState(`terminal ${initial.opened}`, initial);
+  /** The pod as it was when the terminal opened. */
+  state.pod ??= pod;
+  if (!state.pod || !mayOpenTerminal(state.pod.metadata.namespace)) return false;
   const choose = container => () => {
-    Object.assign(state, { container, opened: state.opened + 1 });
+    Object.assign(state, { pod, container, opened: state.opened + 1 });
     draw();
     document.querySelector('.terminal textarea, .openers button')?.focus();
   };
-  const running = cluster.silence ? [] : (status.containerStatuses ?? []).filter(({ state }) => state?.running);
+  const running = cluster.silence ? [] : (pod?.status.containerStatuses ?? []).filter(({ state }) => state?.running);
   const opener = ({ name }) => button(running.length > 1 ? `Open terminal in ${name}` : 'Open terminal', choose(name));
-  const openers = h('div.buttons.openers', {}, running.map(opener));
-  if (!state.container) return !first && running.length > 0 && section('Terminal', openers);
-  const open = signal => new Terminal(metadata, state.container, signal);
-  const terminal = hold(`terminal ${metadata.uid} ${state.opened}`, open);
+  if (!state.container) return !first && running.length > 0 && section('Terminal', h('div.buttons.openers', {}, running.map(opener)));
+  const { metadata } = state.pod;
+  const terminal = hold(`terminal ${metadata.uid} ${state.opened}`, signal => new Terminal(metadata, state.container, signal));
   const extraKeys = EXTRA_KEYS.map(([text, key]) => button(text, () => terminal.press(key), 'button.extra'));
+  const ending = terminal.ending && [terminal.ending.replace(/(?<!\.)$/, '.'), containerChange(state.pod, pod, state.container)].join(' ');
   return section(
     'Terminal',
     embed(terminal.element),
-    h('p.line', { id: 'terminal-hint', role: 'status' }, terminal.ending ?? HINT),
-    terminal.ending ? openers : h('div.buttons', {}, extraKeys, button('Close terminal', choose(undefined))),
+    h('p.line', { id: 'terminal-hint', role: 'status' }, ending ?? HINT),
+    h('div.buttons.openers', {}, ending ? running.map(opener) : extraKeys, button('Close terminal', choose(undefined))),
   );
+}
+
+/** What has happened to a container between two states of its pod; empty if nothing. */
+function containerChange(before, now, container) {
+  const isGone = now?.metadata.uid !== before.metadata.uid || now.metadata.deletionTimestamp;
+  if (isGone) return `Its pod ${before.metadata.name} was stopped or replaced.`;
+  const [earlier, current] = [before, now].map(({ status }) => status.containerStatuses?.find(({ name }) => name === container));
+  if (current?.restartCount > earlier?.restartCount) return `Its container ${container} has restarted.`;
+  return current?.state?.running ? '' : `Its container ${container} has stopped.`;
 }
 
 class Terminal {

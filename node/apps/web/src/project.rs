@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use skein_compose::progress::{self, ServiceStage};
 use skein_compose::verdict::{self, SurvivalVerdict, WorkloadVerdict};
-use skein_compose::{ClusterState, Problem, ProjectRecord, address, kept, survival};
+use skein_compose::{ClusterState, Problem, ProjectRecord, address, container_name, kept, survival};
 use skein_status::HealthState;
 use skein_values::json::text;
 
@@ -149,6 +149,8 @@ struct ServiceView {
     /// The kind and the name of its workload.
     kind: String,
     workload: String,
+    /// The name of its container in each pod.
+    container: String,
     /// As `up` prints them.
     addresses: Vec<String>,
     /// What ties it to its machine, as far as the project's objects show.
@@ -225,6 +227,7 @@ impl ProjectView {
                 nodes: nodes.filter(|node| !node.is_empty()).collect(),
                 kind: text(&workload["kind"]).to_owned(),
                 workload: text(&workload["metadata"]["name"]).to_owned(),
+                container: container_name(&service.service),
                 addresses: own.map(|[_, address]| address.clone()).collect(),
                 ties: outlooks.remove(&service.service).map_or_else(Vec::new, |outlook| outlook.ties),
                 last_lines: last_lines(cluster, &service),
