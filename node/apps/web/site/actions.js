@@ -99,8 +99,8 @@ export function deletePod(about, hasOwner, next) {
   return remove(about, [`Its containers are stopped. ${then}`], next);
 }
 
-/** Deletes any object, and goes to the page `next`. */
-export const deleteObject = (about, next) => remove(about, ['What it owns or holds is deleted with it.'], next);
+/** Deletes any object, and goes to the page `next`. `lines` say what goes with it. */
+export const deleteObject = (about, next, lines) => remove(about, lines ?? ['What it owns or holds is deleted with it.'], next);
 
 async function remove(about, lines, next) {
   if (!(await ask({ title: `Delete ${about.name}?`, lines, yes: 'Delete', harmful: true }))) return;

@@ -1,8 +1,10 @@
 // The pages that show what a trouble's command would print: `skein why` and `skein image ls`.
 
+import { access, chosenNamespace } from './access.js';
 import { encoded } from './api.js';
 import { h } from './dom.js';
 import { polled } from './facts.js';
+import { isAdministrator } from './own-node.js';
 import { crumbs, empty, rows, soft, top, whenAnswered } from './parts.js';
 import { link } from './routes.js';
 import { listed } from './words.js';
@@ -24,5 +26,15 @@ export function imagesPage() {
     h('li', {}, h('div.name', {}, h('h2', {}, name), soft(origin)), h('div.lines', {}, `On ${listed(machines) || 'no machine that is up'}`));
   const show = (/** @type {{ images: Image[] }} */ { images }) =>
     images.length ? rows('ul.entries.images', images, row) : empty('No images', 'Those that are pushed, built or pulled appear here.');
-  return [crumbs(['Home', link()]), top('Images', []), whenAnswered(polled('/v2/_skein/images', ANSWER_LIFE_MS), 'the images', show)];
+  const path = imagesPath();
+  const choose = empty('Choose a namespace', 'Your role shows the images of one namespace at a time.');
+  return [crumbs(['Home', link()]), top('Images', []), path ? whenAnswered(polled(path, ANSWER_LIFE_MS), 'the images', show) : choose];
+}
+
+/** Undefined while a user who may not list all images has not chosen a namespace. */
+function imagesPath() {
+  const chosen = chosenNamespace();
+  if (!chosen && isAdministrator()) return '/v2/_skein/images';
+  const namespace = chosen || (access.namespaces.length === 1 && access.namespaces[0].name);
+  return namespace ? encoded`/v2/_skein/images?namespace=${namespace}` : undefined;
 }

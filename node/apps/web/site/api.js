@@ -50,6 +50,7 @@ export const newOperation = () => crypto.randomUUID();
 export async function request(path, options = {}) {
   const { method = 'GET', body, type = 'application/json', machine = session.machine, key = session.key, onwarning } = options;
   const headers = { authorization: `Bearer ${key}`, ...(body && { 'content-type': type }) };
+  if (options.accept) headers.accept = options.accept;
   if (method !== 'GET') headers['kubectl-session'] = options.operation ?? newOperation();
   const signal = AbortSignal.timeout(options.timeoutMs ?? REQUEST_TIMEOUT_MS);
   const doubt = method === 'GET' ? '' : ' Check whether it was done before you try again.';

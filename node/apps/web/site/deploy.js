@@ -1,17 +1,15 @@
 // The page that deploys a pasted or dropped manifest or Compose file, after a preview.
 
+import { access, defaultDeployNamespace, deployableNamespaces } from './access.js';
 import { dismiss, tell, tellProgress } from './dialogs.js';
 import { difference } from './diff.js';
 import { h } from './dom.js';
 import { discardDraft, draftState } from './drafts.js';
-import { allowed, may } from './facts.js';
 import { draftNotice, outcome, step, textField, working } from './form.js';
-import { button, crumbs, empty, foldable, labelled, linkButton, loading, notes } from './parts.js';
+import { button, crumbs, empty, foldable, labelled, linkButton, notes } from './parts.js';
 import { soft, stateWord, top } from './parts.js';
 import { carryOut, planOf, preview } from './plan.js';
-import { CONFIG_MAPS, DEPLOYMENTS } from './resources.js';
 import { link } from './routes.js';
-import { session } from './session.js';
 import { cluster } from './status.js';
 import { describePlan } from './summaries.js';
 import { readText } from './text-file.js';
@@ -31,23 +29,15 @@ const EMPTY_FORM = {
   ...{ adopt: false, removeOrphans: false, importVolumes: false, emptyVolumes: false, acceptReach: false, acceptNoSnapshot: false },
 };
 
-const ownNamespace = () => session.namespace || 'default';
-
-/** Undefined until that is known. */
-function mayDeploy() {
-  const rights = [DEPLOYMENTS, CONFIG_MAPS].map(resource => may('create', resource, ownNamespace()));
-  return rights.includes(undefined) ? undefined : rights.includes(true);
-}
+export const mayDeploy = () => !cluster.silence && (access.mayDeployEverywhere || deployableNamespaces().length > 0);
 
 export const deployLink = () => mayDeploy() && linkButton('Deploy', link('deploy'));
 
 export function deployPage() {
   const toDraft = state => (state.text || state.variables ? formDraft(state, Boolean(state.variables)) : undefined);
-  const state = draftState({ ...EMPTY_FORM, version: 0, namespace: ownNamespace() }, toDraft);
-  // Who may not make a namespace can deploy a Compose file only into their own.
-  if (!state.text && allowed('create', DEPLOYMENTS) === false) state.project ||= ownNamespace();
+  const state = draftState({ ...EMPTY_FORM, version: 0, namespace: defaultDeployNamespace() }, toDraft);
   const isAllowed = Boolean(state.text) || mayDeploy();
-  const refusal = isAllowed === undefined ? loading() : empty('You may not deploy now', 'The role “edit” allows that.');
+  const refusal = empty('You may not deploy now', 'The role “edit” allows that.');
   const content = state.rows ? previewStep(state, { ...DEPLOYING, intro: replacement(state.plan) }) : textStep(state);
   return [crumbs(['Workloads', link('workloads')]), top('Deploy', []), isAllowed ? content : refusal];
 }
@@ -81,9 +71,12 @@ function textStep(state) {
     })();
   const oninput = ({ target }) => target.files[0] && onfile(target.files[0]);
   const onpreview = working(state, async () => {
-    const { text, namespace } = state;
+    const { text } = state;
+    const namespace = targetNamespace(state);
+    // A project is a namespace, so a user with rights in some namespaces can deploy only a project that is named after one.
+    const options = { ...composeOptions(state), ...(!access.mayDeployEverywhere && { project: namespace }) };
     const oncompose = isCompose => Object.assign(state, { parsed: { text, isCompose } });
-    state.plan = await planOf(text, namespace || ownNamespace(), composeOptions(state), oncompose);
+    state.plan = await planOf(text, namespace, options, oncompose);
     state.rows = await preview(state.plan);
   });
   const text = textField('Manifest or Compose file', state, { rows: 16, placeholder: 'Paste it here, or drop a file.' });
@@ -96,9 +89,24 @@ function textStep(state) {
     h('div.drop', { onfile }, text),
     outcome(state),
     labelled('From a file', h('input', { type: 'file', oninput })),
-    isCompose ? composeFields(state) : h('div.fields', {}, labelled('Default namespace', input(state, 'namespace'))),
+    isCompose ? composeFields(state) : h('div.fields', {}, namespaceField(state)),
     h('div.buttons.below', {}, button('Preview', onpreview, 'button.main')),
   );
+}
+
+/** A draft may name a namespace in which the user has lost the role. */
+function targetNamespace({ namespace }) {
+  const isUsable = access.mayDeployEverywhere ? Boolean(namespace) : deployableNamespaces().includes(namespace);
+  return isUsable ? namespace : defaultDeployNamespace();
+}
+
+function namespaceField(state) {
+  if (access.mayDeployEverywhere) return labelled('Default namespace', input(state, 'namespace'));
+  const oninput = ({ target }) => {
+    state.namespace = target.value;
+  };
+  const choice = name => h('option', { key: name, selected: name === targetNamespace(state) }, name);
+  return labelled('Namespace', h('select', { 'aria-label': 'Namespace', oninput }, deployableNamespaces().map(choice)));
 }
 
 /** What the fields say of a Compose file, as its plan takes it. */
@@ -121,7 +129,7 @@ function composeFields(state) {
   const name = labelled('Project name', input(state, 'project', { placeholder: 'Optional if the file has name:' }));
   return [
     labelled('Variables (.env)', textField('Variables (.env)', state, { name: 'variables', rows: 3, placeholder: 'TAG=1.2' })),
-    projectFields(state, name, [
+    projectFields(state, access.mayDeployEverywhere ? name : namespaceField(state), [
       checkbox(state, 'adopt', 'Take over an existing project of this name', '--adopt'),
       checkbox(state, 'importVolumes', "Copy the data of Docker's volumes", '--import-volumes'),
     ]),

@@ -1,15 +1,17 @@
 // What surrounds every page: the navigation, the theme, and the notices of a silent machine or a missing sign-in.
 
-import { NO_RELAY, request } from './api.js';
+import { access } from './access.js';
+import { NO_RELAY, isUnanswered, request } from './api.js';
 import { runResolution } from './conflicts.js';
 import { runConversions } from './convert.js';
+import { mayDeploy } from './deploy.js';
 import { h, icon } from './dom.js';
 import { discardAllDrafts } from './drafts.js';
 import { draw, hold } from './drawing.js';
 import { loginForm } from './login.js';
 import { resumeWatches } from './operation.js';
 import { isAdministrator } from './own-node.js';
-import { button, command } from './parts.js';
+import { button, command, empty, top } from './parts.js';
 import { resumeTasks } from './resumable.js';
 import { link, route } from './routes.js';
 import { openSearch } from './search.js';
@@ -17,7 +19,7 @@ import { isDirect, leave, session } from './session.js';
 import { cluster, currentMachine, lookFrom, otherMachines } from './status.js';
 import { runUndo } from './undo.js';
 import { LOGOUT_PATH, SIGN_OUT_PATH } from './users.js';
-import { clock, count } from './words.js';
+import { clock, count, quoted } from './words.js';
 
 /** How many other machines are offered when one is silent. */
 const OFFERED_LIMIT = 4;
@@ -27,9 +29,15 @@ const TITLES = ['Home', 'Workloads', 'Machines', 'Services', 'Volumes', 'Events'
 /** How many of them fit into a phone's bar. The others are icons at its top. */
 const BAR_LIMIT = 6;
 
-export const PAGES = TITLES.map((title, index) => ({ title, path: index ? title.toLowerCase() : '' }));
+const PAGES = TITLES.map((title, index) => ({ title, path: index ? title.toLowerCase() : '' }));
 /** A phone has no space for these, and reaches them from the home page. */
 const ADMIN_PAGES = ['Backups', 'Notifications'].map(title => ({ title, path: title.toLowerCase() }));
+
+/** The pages that the search finds. */
+export function searchablePages() {
+  const further = ['Trash', 'Images', mayDeploy() && 'Deploy'].filter(Boolean).map(title => ({ title, path: title.toLowerCase() }));
+  return [...PAGES, ...(isAdministrator() ? ADMIN_PAGES : []), ...further];
+}
 
 const root = document.documentElement;
 const systemTheme = () => (matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light');
@@ -111,14 +119,34 @@ export function silenceNotice() {
   const who = hasRelay || isDirect ? currentMachine() || 'The machine' : 'skein ui';
   // Another machine may have taken the name, and the browser may keep its old address until a reload.
   const advice = isDirect ? 'Reload to try another. ' : 'Is it still running? ';
-  const then = status ? `The dashboard shows the state at ${clock(answeredAt)}.` : silence.message;
+  const isSilent = isUnanswered(silence);
+  const reason = (!status || !isSilent) && silence.message;
+  const then = [reason, status && `The dashboard shows the state at ${clock(answeredAt)}.`].filter(Boolean).join(' ');
   const offers = otherMachines().slice(0, OFFERED_LIMIT).map(name => button(`Look from ${name}`, () => lookFrom(name)));
   return h(
     'div.silence',
     { role: 'alert' },
-    h('p', {}, h('b', {}, `${who} does not answer.`), ' ', !hasRelay && advice, then),
+    h('p', {}, h('b', {}, `${who} ${isSilent ? 'does not answer' : 'cannot report the status'}.`), ' ', !hasRelay && advice, then),
     hasRelay && !isDirect && h('div.buttons', {}, offers),
   );
+}
+
+/** Stands in for a page that the user's roles do not allow. */
+export function missingRole() {
+  if (access.hasRole) {
+    const reason = empty('Your role does not allow listing pods', 'This page needs that. Objects has what you may see.');
+    return [top('You may not see this page', []), reason];
+  }
+  const text = `You are logged in as ${access.user}, but may not see anything yet. An administrator can give you a role, for example:`;
+  const user = quoted(access.user);
+  const example = `kubectl create rolebinding ${user} --clusterrole edit --user ${user} -n NAMESPACE`;
+  return [top('You have no role', []), h('p', {}, text), command(example)];
+}
+
+/** Stands in for a page whose drawing has thrown, so that the navigation still works. */
+export function brokenPage(error) {
+  const reload = button('Reload', () => location.reload());
+  return [top('This page cannot be shown', [], reload), empty('The dashboard has a defect', error.message)];
 }
 
 export function signedOut() {

@@ -2,8 +2,12 @@
 
 import { readIfThere, request } from './api.js';
 import { fact } from './facts.js';
+import { listPath } from './resources.js';
 
 const KINDS_LIFE_MS = 30_000;
+/** How many objects `listMetadata` returns. It says so if there are more. */
+const METADATA_LIMIT = 5000;
+const METADATA_ONLY = 'application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1, application/json';
 /** What the API takes as a group and version; anything else must not get into a path. */
 const API_VERSION = /^([a-z0-9][a-z0-9.-]*\/)?[a-z0-9]+$/;
 
@@ -37,6 +41,12 @@ export function resourceOfKind(name = '') {
   const all = kinds().value;
   const plain = all?.get(kind);
   return all?.get(name) ?? (plain?.group === group.join('.') ? plain : undefined);
+}
+
+/** Resolves to `{ items, isTruncated }` with only the objects' metadata, so that no Secret's values reach the browser. */
+export async function listMetadata(resource, namespace) {
+  const { items, metadata } = await request(`${listPath(resource, namespace)}?limit=${METADATA_LIMIT}`, { accept: METADATA_ONLY });
+  return { items: (items ?? []).map(item => item.metadata), isTruncated: Boolean(metadata?.continue) };
 }
 
 /** Resolves to the resource of an object in a manifest, or to undefined if the cluster does not serve it. */

@@ -1,5 +1,6 @@
 // Starts the page, and draws the part of it that the address names.
 
+import { access } from './access.js';
 import { crashPage } from './crash.js';
 import { imagesPage, whyPage } from './answers.js';
 import { backupsPage } from './backups.js';
@@ -7,7 +8,8 @@ import { deployPage } from './deploy.js';
 import { h, morph } from './dom.js';
 import { draw, drawWith } from './drawing.js';
 import { eventsPage } from './events.js';
-import { PAGES, navigation, signedOut, silenceNotice } from './frame.js';
+import { followRoles } from './facts.js';
+import { brokenPage, missingRole, navigation, searchablePages, signedOut, silenceNotice } from './frame.js';
 import { historyPage } from './history.js';
 import { machinePage } from './machine.js';
 import { machinesPage } from './machines.js';
@@ -57,9 +59,27 @@ const VIEWS = new Map([
   ['deploy', [deployPage, 'workloads']],
 ]);
 
+/** The pages that a user can use whose role does not allow listing pods, which the status needs. */
+const VIEWS_WITHOUT_STATUS = new Set([
+  ...[servicesPage, volumesPage, volumePage, eventsPage, historyPage, trashPage],
+  ...[objectsPage, objectPage, usersPage, deployPage],
+]);
+
 const app = document.getElementById('app');
 /** Whether the address asks for a pod's logs, and they have not been scrolled to yet. */
 let seeksLogs = false;
+
+function pageContent(view, steps) {
+  const isAllowed = access.hasRole ? access.mayReadStatus || VIEWS_WITHOUT_STATUS.has(view) : view === usersPage;
+  if (!isAllowed) return missingRole();
+  followRoles();
+  try {
+    return view(...steps);
+  } catch (error) {
+    reportError(error);
+    return brokenPage(error);
+  }
+}
 
 function drawAll() {
   if (!session.key) {
@@ -71,11 +91,11 @@ function drawAll() {
   const { status, silence } = cluster;
   const [first, ...steps] = route();
   const [view, place] = VIEWS.get(first) ?? VIEWS.get('');
-  const content = status ? view(...steps) : [top('skein', []), !silence && loading()];
+  const content = status ? pageContent(view, steps) : [top('skein', []), !silence && loading()];
   const main = h('main', { tabindex: -1 }, silence && silenceNotice(), h('div.page', { key: location.hash }, content));
   const announcement = h('p.unseen', { role: 'status' }, status?.headline);
   morph(app, h('div.framed', { id: 'app' }, navigation(place), main, announcement));
-  drawSearch(PAGES);
+  drawSearch(searchablePages);
   const title = first ? app.querySelector('h1').textContent : 'Home';
   const problems = status?.troubles.filter(({ cause }) => !cause).length;
   document.title = `${problems ? `(${problems}) ` : ''}${title} · skein`;

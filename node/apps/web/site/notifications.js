@@ -5,6 +5,7 @@ import { fact } from './facts.js';
 import { askNode, mayReadNode, mayUseNode, nodeHint, passwordNeeded } from './own-node.js';
 import { button, crumbs, empty, labelled, rows, soft, stateWord, top, whenAnswered } from './parts.js';
 import { link } from './routes.js';
+import { cluster } from './status.js';
 import { confirm, field, follow, takeSecret } from './task.js';
 
 /** @typedef {{ id: string, host: string, format: string, failure: string | null }} Target */
@@ -24,7 +25,8 @@ export function notificationsPage() {
     top('Notifications', [line], mayUseNode() && button('Add a target', add, 'button.main')),
     mayReadNode() && whenAnswered(fact('targets', () => notify('list'), TARGETS_LIFE_MS), 'the targets', show),
     passwordNeeded('the targets'),
-    nodeHint('To set up notifications'),
+    nodeHint('To set up notifications') ||
+      (!mayUseNode() && !cluster.silence && empty('No access', 'Only administrators see notifications.')),
   ];
 }
 

@@ -1,7 +1,7 @@
 // The home page: the cluster's problems, its projects, and what each machine runs.
 
+import { mayDeploy } from './deploy.js';
 import { h } from './dom.js';
-import { may } from './facts.js';
 import { flight } from './flight.js';
 import { inviteButton } from './invite.js';
 import { machineList } from './machines.js';
@@ -9,9 +9,7 @@ import { isAdministrator, nodeHint } from './own-node.js';
 import { linkButton, section } from './parts.js';
 import { projectList } from './project-list.js';
 import { reach } from './reach.js';
-import { DEPLOYMENTS } from './resources.js';
 import { link } from './routes.js';
-import { session } from './session.js';
 import { cluster } from './status.js';
 import { troubles } from './troubles.js';
 import { clock } from './words.js';
@@ -31,7 +29,7 @@ export function nowPage() {
     isSplit && reach(),
     troubles(() => true, isSplit),
     projectList(),
-    workloads.length === 0 && may('create', DEPLOYMENTS, session.namespace || 'default') && startSomething(),
+    workloads.length === 0 && mayDeploy() && startSomething(),
     machines.length === 1 && isAdministrator() && addMachine(),
     machines.length > 0 && section('Machines', machineList(machines)),
     isAdministrator() && precautions(backup),

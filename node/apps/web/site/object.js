@@ -1,6 +1,7 @@
 // The page of any object: its YAML, to read and to edit.
 
 import { deleteObject } from './actions.js';
+import { deleteWithContents, hasContents } from './contents.js';
 import { h } from './dom.js';
 import { draftState } from './drafts.js';
 import { changed, draw, hold } from './drawing.js';
@@ -25,11 +26,14 @@ export function objectPage(kind, namespace, name) {
   const list = watched(resource, namespace, name);
   const [object] = list.items;
   if (list.loaded && !list.forbidden && !object && !state.base) return missing(name);
-  const offers = verb => object && !state.base && resource.verbs.includes(verb) && may(verb, resource, namespace);
+  // A namespace counts as inside itself.
+  const scope = kind === 'Namespace' ? name : namespace;
+  const offers = verb => object && !state.base && resource.verbs.includes(verb) && may(verb, resource, scope, name);
+  const remove = hasContents(about) ? deleteWithContents : deleteObject;
   const controls = [
     !state.base && linkButton('History', historyLink(about)),
     offers('update') && button('Edit', working(state, () => beginEdit(state, object))),
-    offers('delete') && button('Delete', () => deleteObject(about, link('objects', kind))),
+    offers('delete') && button('Delete', () => remove(about, link('objects', kind))),
   ];
   return [
     crumbs(['Objects', link('objects', kind)]),

@@ -1,5 +1,6 @@
 // The small parts that pages share: marks, sections, filters and bounded lists.
 
+import { namespaceChooser } from './access.js';
 import { h } from './dom.js';
 import { draw, hold } from './drawing.js';
 import { cluster } from './status.js';
@@ -44,7 +45,7 @@ export const empty = (title, text) => h('div.empty', {}, h('p.title', {}, title)
 /** The top of a page: its title, a line of facts below it, and controls beside it. */
 export function top(title, facts, ...controls) {
   const line = facts.length > 0 && h('p.line', {}, facts);
-  return h('header.top', {}, h('div', {}, h('h1', {}, title), line), h('div.buttons', {}, controls));
+  return h('header.top', {}, h('div', {}, h('h1', {}, title), line), h('div.buttons', {}, namespaceChooser(), controls));
 }
 
 /** Links to the pages above this one, each `[text, href]`. */
@@ -67,7 +68,8 @@ export function facts(pairs) {
 export function annotations(object) {
   const all = Object.entries(object?.metadata.annotations ?? {}).filter(([key]) => !KEPT_BY_TOOLS.test(key));
   const shown = all.slice(0, ANNOTATIONS_LIMIT).map(([key, text]) => [key, shortened(text, ANNOTATION_CHARS_LIMIT)]);
-  return shown.length > 0 && section('Annotations', facts(shown));
+  const more = all.length > shown.length && h('p.line', {}, `The YAML has ${all.length - shown.length} more.`);
+  return shown.length > 0 && section('Annotations', facts(shown), more);
 }
 
 /** State that lasts while the current page shows it. */
@@ -102,7 +104,8 @@ export function rows(name, items, row, limit = ROWS_LIMIT) {
 
 /** What `show(value)` draws once a polled answer is there, or why it is not. */
 export function whenAnswered({ value, error }, what, show) {
-  if (value) return [notes(value.warnings), show(value)];
+  const staleness = error && !cluster.silence ? [`This may be out of date: ${error.message}`] : [];
+  if (value) return [notes([...staleness, ...(value.warnings ?? [])]), show(value)];
   return error ? empty(`Cannot show ${what}`, error.message) : loading();
 }
 
@@ -130,5 +133,10 @@ export function notes(texts, state = 'busy') {
 export function whenLoaded(list, what, show) {
   if (list.forbidden) return empty(`You may not list ${what}`, 'Ask an administrator for a role that allows it.');
   if (!list.loaded) return list.error ? empty(`Cannot list ${what}`, list.error.message) : loading();
-  return [show(), list.cut && h('p.line', {}, `There are too many ${what} for the dashboard. Use kubectl to see all.`)];
+  return [
+    notes(list.error && !cluster.silence ? [`This may be out of date: ${list.error.message}`] : []),
+    show(),
+    list.cut && h('p.line', {}, `There are too many ${what} for the dashboard. Use kubectl to see all.`),
+    list.hasMoreNamespaces && h('p.line', {}, 'Some of your namespaces are left out. Choose one to see it.'),
+  ];
 }

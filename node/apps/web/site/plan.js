@@ -73,6 +73,8 @@ async function tryOut(step, plan, earlier, row) {
   if (action === 'delete') return Object.assign(row, { verb: 'delete' });
   const current = path && (await readIfThere(path));
   row.previous = current;
+  // A project's namespace is only created if it is missing, so its editor needs no right to change it.
+  if (plan.body && current && object.kind === 'Namespace') return Object.assign(row, { verb: 'unchanged' });
   const has = fits => earlier.some(other => fits(other.object, other.action));
   if (!path && !has(({ kind, spec }) => kind === DEFINITION && spec?.names?.kind === object.kind)) {
     throw new Error(`The cluster has no kind ${object.kind} in ${object.apiVersion}. Check both, or add its definition.`);

@@ -1,5 +1,6 @@
 // Polls the status that `skein status` prints too, and notices when its machine goes silent.
 
+import { access, expireAccess, refreshAccess } from './access.js';
 import { request } from './api.js';
 import { changed, draw, sleep } from './drawing.js';
 import { session, setMachine } from './session.js';
@@ -14,6 +15,7 @@ const FAILURES_LIMIT = 2;
 /** How many machines' names outlive a reload, to be offered when the first request already fails. */
 const REMEMBERED_LIMIT = 8;
 const NAMES_ITEM = 'skein.machines';
+const FORBIDDEN = 403;
 
 export const cluster = {
   /** The last status, or undefined before the first. */
@@ -36,16 +38,26 @@ export async function pollStatus() {
   }
 }
 
+/** A user who may list no pods gets an empty status, and can still use the pages that do not show it. */
+async function readStatus() {
+  await refreshAccess();
+  if (!access.mayReadStatus) return { user: access.user, machine: '', machines: [], workloads: [], troubles: [] };
+  return request('/skein/v1/status').catch(error => {
+    if (error.status === FORBIDDEN) expireAccess();
+    throw error;
+  });
+}
+
 async function refresh() {
   const { machine } = session;
   try {
-    const status = await request('/skein/v1/status');
+    const status = await readStatus();
     if (machine !== session.machine) return;
     claimTab(status.user);
     Object.assign(cluster, { status, answeredAt: Date.now(), silence: undefined });
     failures = 0;
     const names = status.machines.toSorted((a, b) => b.reachable - a.reachable).map(({ name }) => name);
-    localStorage.setItem(NAMES_ITEM, names.slice(0, REMEMBERED_LIMIT).join(' '));
+    if (names.length) localStorage.setItem(NAMES_ITEM, names.slice(0, REMEMBERED_LIMIT).join(' '));
   } catch (error) {
     if (machine === session.machine && ++failures >= FAILURES_LIMIT) cluster.silence = error;
   }

@@ -1,6 +1,6 @@
 // Reads how much CPU time and memory machines and pods use.
 
-import { allowed, polled } from './facts.js';
+import { COMBINED_NAMESPACES_LIMIT, allowed, polled } from './facts.js';
 import { gauge } from './parts.js';
 import { NODES, NODE_METRICS, POD_METRICS, listPath } from './resources.js';
 import { watched } from './watch.js';
@@ -10,6 +10,7 @@ import { amount, bytes, percent } from './words.js';
 const METRICS_LIFE_MS = 6000;
 
 function metrics(resource, namespace) {
+  if (Array.isArray(namespace)) return namespace.slice(0, COMBINED_NAMESPACES_LIMIT).flatMap(one => metrics(resource, one));
   if (namespace === undefined || !allowed('list', resource, namespace)) return [];
   return polled(listPath(resource, namespace), METRICS_LIFE_MS).value?.items ?? [];
 }

@@ -1,9 +1,9 @@
 // Keeps lists of objects up to date by watches, for as long as a page shows them.
 
-import { stream } from './api.js';
+import { readIfThere, stream } from './api.js';
 import { changed, hold, sleep } from './drawing.js';
-import { allowed, widestNamespace } from './facts.js';
-import { listPath } from './resources.js';
+import { COMBINED_NAMESPACES_LIMIT, fact, polled, review, widestNamespace } from './facts.js';
+import { listPath, objectPath } from './resources.js';
 import { session } from './session.js';
 
 /** How many objects a list keeps; further ones are left out, and the list is marked as `cut`. */
@@ -13,15 +13,62 @@ const FIRST_PAUSE_MS = 500;
 const LONGEST_PAUSE_MS = 8000;
 /** The watch begins with what exists and marks the end of that, which saves a list request. */
 const QUERY = 'watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true';
+/** How often objects are read again for a user who may not watch them. */
+const POLL_MS = 3000;
 const INITIAL_END = 'k8s.io/initial-events-end';
 
 /**
- * The objects of a namespace, or of all for '': `{ items, loaded, forbidden, cut, error }`.
+ * The objects of a namespace, of an array of them, or of all for '': `{ items, loaded, forbidden, cut, error }`.
  * `name` narrows it to one object.
  */
 export function watched(resource, namespace, name) {
-  const right = namespace === undefined ? undefined : allowed('watch', resource, namespace);
-  if (!right) return { items: [], loaded: right === false, forbidden: right === false };
+  if (namespace === undefined) return { items: [], loaded: false };
+  if (Array.isArray(namespace)) return combined(namespace, one => watched(resource, one, name));
+  const mayWatch = review('watch', resource, namespace);
+  if (mayWatch.value) return watchedList(resource, namespace, name);
+  if (mayWatch.value === undefined) return { items: [], loaded: false, error: mayWatch.error };
+  // A namespace counts as inside itself, so a role in it can grant reading it.
+  const scope = resource.plural === 'namespaces' && !resource.group ? name : namespace;
+  const mayRead = name ? review('get', resource, scope, name) : review('list', resource, namespace);
+  if (mayRead.value) return name ? polledObject(resource, namespace, name) : polledList(resource, namespace);
+  const forbidden = mayRead.value === false;
+  return { items: [], loaded: forbidden, forbidden, error: mayRead.error };
+}
+
+/** The objects of the chosen namespace, or of all in which the user may list them. */
+export function watchedWidely(resource) {
+  const namespace = widestNamespace('list', resource);
+  if (namespace === undefined) return { items: [], loaded: false, error: review('list', resource).error };
+  return watched(resource, namespace);
+}
+
+/** One list from those of several namespaces. It is forbidden only if all of them are. */
+function combined(namespaces, listOf) {
+  const lists = namespaces.slice(0, COMBINED_NAMESPACES_LIMIT).map(listOf);
+  const hasMoreNamespaces = namespaces.length > lists.length;
+  return {
+    items: lists.flatMap(list => list.items),
+    loaded: lists.every(list => list.loaded),
+    forbidden: !hasMoreNamespaces && lists.every(list => list.forbidden),
+    cut: lists.some(list => list.cut),
+    error: lists.find(list => list.error)?.error,
+    hasMoreNamespaces,
+  };
+}
+
+function polledList(resource, namespace) {
+  const { value, error } = polled(`${listPath(resource, namespace)}?limit=${OBJECTS_LIMIT}`, POLL_MS);
+  return { items: value?.items ?? [], loaded: Boolean(value), cut: Boolean(value?.metadata.continue), error };
+}
+
+function polledObject(resource, namespace, name) {
+  const path = objectPath(resource, { namespace, name });
+  const load = async () => [await readIfThere(path)].filter(Boolean);
+  const { value, error } = fact(`${session.machine} object ${path}`, load, POLL_MS);
+  return { items: value ?? [], loaded: Boolean(value), error };
+}
+
+function watchedList(resource, namespace, name) {
   const selector = name ? `&fieldSelector=${encodeURIComponent(`metadata.name=${name}`)}` : '';
   const path = `${listPath(resource, namespace)}?${QUERY}${selector}`;
   const { objects, ...rest } = hold(`watch ${session.machine} ${path}`, signal => {
@@ -31,9 +78,6 @@ export function watched(resource, namespace, name) {
   });
   return { items: [...objects.values()], ...rest };
 }
-
-/** The objects of all namespaces, or of the user's own where that is all that is allowed. */
-export const watchedWidely = resource => watched(resource, widestNamespace('watch', resource));
 
 async function follow(path, list, signal) {
   let pauseMs = FIRST_PAUSE_MS;

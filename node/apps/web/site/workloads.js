@@ -1,5 +1,6 @@
 // The list of all workloads. Those of a Compose project are one entry.
 
+import { isInChosenNamespace } from './access.js';
 import { deployLink } from './deploy.js';
 import { h } from './dom.js';
 import { dots, empty, filter, rows, soft, stateWord, top } from './parts.js';
@@ -16,7 +17,7 @@ export function workloadsPage() {
   const matches = ({ about, image, word, members = [] }) =>
     fits(about.name, about.namespace, about.kind, image, word) || members.some(matches);
   const shown = entries(cluster.status.workloads)
-    .filter(matches)
+    .filter(entry => isInChosenNamespace(entry.about) && matches(entry))
     .sort((a, b) => byPlace(a.about, b.about));
   const none = text
     ? empty('No workload matches', 'The filter looks at name, namespace, kind, state and image.')

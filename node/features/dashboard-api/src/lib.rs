@@ -1,6 +1,7 @@
 //! The dashboard: its files at `/ui/`, which need no token, and what it asks for below `/skein/v1/page/`. Those routes give
 //! their caller nothing beyond the caller's own rights, so they are open to every user.
 
+mod access;
 mod phone;
 mod project;
 
@@ -40,6 +41,9 @@ pub fn routes() -> Vec<FeatureRoute<()>> {
         FeatureRoute::public_files("/ui/*", file),
         FeatureRoute::public_post("/ui/sign-in", |(), api, (origin, request)| {
             Box::pin(phone::sign_in(api, origin, request.into_body()))
+        }),
+        FeatureRoute::get("/skein/v1/page/access", RouteAccess::User, |(), api, call| {
+            json_reply(access::serve(api, call))
         }),
         post("/skein/v1/page/parse", |(), _, call| json_reply(parse(call))),
         post("/skein/v1/page/print", |(), _, call| json_reply(print(call))),
