@@ -23,6 +23,7 @@ mod driver;
 mod first_hour;
 mod night;
 mod projects;
+mod roles;
 mod tunnel;
 mod verbs;
 
