@@ -289,6 +289,73 @@ async function deleteProject({ user, api }) {
   await user.sees('.projects li', 'notes');
   await until('the volume is gone', async () => (await namesIn(api, 'persistentvolumeclaims')).length === 0);
   assert.ok(!(await namesIn(api, 'secrets')).includes('compose'));
+  await user.go('trash');
+  await user.sees('.trash > li', 'Project shop', 'volume data; Compose file', 'Bring back only “data”');
+}
+
+const SLEEPER = "image: 'bb:1', pull_policy: never, stop_grace_period: 1s, command: sleep 3600";
+const tools = (mode, more = '') => `name: tools
+services:
+  app: {${SLEEPER}, environment: {MODE: ${mode}, KEY: '\${KEY}'}}
+  report: {${SLEEPER}, x-skein: {schedule: '0 3 1 1 *', timeZone: Europe/Berlin}}
+${more}`;
+const FAILING = `  sick: {${SLEEPER}, restart: always, healthcheck: {test: 'echo no database; exit 1', interval: 1s, retries: 1}}
+  broken: {image: 'bb:1', pull_policy: never, command: 'false'}
+`;
+
+async function editTools(user, file, variables) {
+  await user.press('Edit');
+  await field(user, 'Compose file').fill(file);
+  await field(user, 'Variables (.env)').fill(variables);
+  await user.press('Review');
+  await user.press('Update');
+}
+
+async function failingEdit({ user }) {
+  await user.go('deploy');
+  await user.find('.drop textarea').fill(tools('first'));
+  await field(user, 'Variables (.env)').fill('KEY=1');
+  await user.press('Preview');
+  await user.press('Deploy');
+  await user.sees('.note', 'Deployed tools');
+  await user.sees('.schedules li', 'report', '0 3 1 1 * in Europe/Berlin', 'Next run at');
+  await editTools(user, tools('second'), 'KEY=2');
+  await user.sees('.note', 'Updated tools');
+  await editTools(user, tools('second', FAILING), 'KEY=2');
+  await user.sees('.note.failed', 'Release 3 of tools has failed', 'broken');
+  await user.sees('.members li', 'sick', 'no database');
+  assert.equal(await user.find('.mismatch').count(), 0);
+}
+
+async function undoEarlierEdit({ user, api }) {
+  await user.press('Undo', user.find('.timeline > li', 'release 2: updated app'));
+  await user.sees('#ask li', 'stays as it is, so it may no longer match app');
+  assert.equal(await user.find('#ask .outcomes li', /Compose file|\.env/).count(), 0);
+  await user.look('undo-earlier');
+  const { id } = (await api.get('/skein/v1/history?namespace=tools')).items.find(({ summary }) => summary.includes('release 2'));
+  await assert.rejects(api.create('/skein/v1/undo', { id, version: 'outdated' }), /409 .*has changed since its preview/);
+  await user.answer('Undo');
+  await user.sees('.mismatch', 'does not match what is deployed for app.');
+  const printed = () => run("skein compose -p tools exec -T app sh -c 'echo $MODE $KEY' || true");
+  await until('app has its first variables', async () => (await printed()).trim() === 'first 1');
+  await user.look('project-mismatch');
+}
+
+async function startAfterDown({ user }) {
+  await user.press('Delete');
+  await user.answer('Delete, keep volumes');
+  await user.sees('.note', 'tools is down');
+  await user.go('trash');
+  await user.sees('.trash > li', 'Project tools', 'services app, broken, report and sick');
+  assert.equal(await user.find('.trash > li', 'tools').count(), 1);
+  await user.look('trash-projects');
+  assert.match(await run('skein trash -n tools'), /^OBJECT .*\nProject tools .*\n$/);
+  await user.navigate('Home');
+  await user.press('tools', user.find('.projects'));
+  await user.press('Start');
+  await user.sees('#ask .summary li', 'create', 'app');
+  await user.answer('Start');
+  await user.sees('.members li', 'app', 'running');
 }
 
 const STEPS = [
@@ -301,6 +368,9 @@ const STEPS = [
   ['a project gets replicas and a virtual IP', highAvailability],
   ['an operation shows its progress and outcome after a reload', reloadDuringStop],
   ['a project is deleted, and its volume only after a second confirmation', deleteProject],
+  ['a failing edit is reported as one, with the output of its health check', failingEdit],
+  ['the undo of an earlier edit says that the file no longer matches', undoEarlierEdit],
+  ['a project without volumes is one row in the trash, and can be started again', startAfterDown],
 ];
 
 mkdirSync(folder, { recursive: true });

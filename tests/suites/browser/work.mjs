@@ -168,7 +168,7 @@ export async function changeImageAndUndo({ user, api, place }) {
   await newest.getByRole('button', { name: 'Undo', exact: true }).waitFor();
   await user.look('history');
   await user.press('Undo', newest);
-  await user.sees('#ask .outcomes li', /^blog goes back to the version from before .*\d\d:\d\d \(bb:1\)/);
+  await user.sees('#ask .outcomes li', /^blog goes back to the version from before this operation \(bb:1\)/);
   assert.ok(await user.find('#ask ins', 'bb:1').isHidden());
   await user.find('#ask summary').click();
   await user.sees('#ask ins', 'bb:1');

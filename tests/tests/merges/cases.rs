@@ -21,7 +21,7 @@ struct Case {
     check: fn(&Shell<'_>) -> LabResult<()>,
 }
 
-const CASES: [Case; 7] = [
+const CASES: [Case; 8] = [
     Case { namespace: "node-port", act: edit_node_port, check: has_node_port },
     Case { namespace: "applied", act: apply_port, check: can_apply_after_take },
     Case { namespace: "subjects", act: edit_subjects, check: take_names_subjects },
@@ -29,6 +29,7 @@ const CASES: [Case; 7] = [
     Case { namespace: "job", act: install_job, check: takes_h3 },
     Case { namespace: "templates", act: install_stateful_set, check: takes_h3 },
     Case { namespace: "source", act: edit_compose_file, check: can_take_compose_file },
+    Case { namespace: "edited", act: edit_compose_service, check: can_undo_taken_edit },
 ];
 
 struct Shell<'a> {
@@ -186,6 +187,30 @@ fn edit_compose_file(shell: &Shell<'_>, at: usize) -> LabResult<()> {
     let file = json!({"services": {"first": service(1), "second": service(3)}});
     let script = format!("mkdir -p source; cd source; echo '{file}' >compose.yaml; skein compose up --detach --adopt");
     self::shell(shell.cluster.lab().host(at.max(1)), &script).map(drop)
+}
+
+/// Both sides edit one service. It has no `restart`, so each edit replaces its Job.
+fn edit_compose_service(shell: &Shell<'_>, at: usize) -> LabResult<()> {
+    let environment = [format!("TEXT=of-h{at}")];
+    let web =
+        json!({"image": "bb:1", "command": ["sleep", "600"], "stop_grace_period": "1s", "environment": environment});
+    let file = json!({"services": {"web": web}});
+    let script = format!("mkdir -p edited; cd edited; echo '{file}' >compose.yaml; skein compose up --detach --adopt");
+    self::shell(shell.cluster.lab().host(at.max(1)), &script).map(drop)
+}
+
+fn can_undo_taken_edit(shell: &Shell<'_>) -> LabResult<()> {
+    let run = |command: &str| self::shell(shell.cluster.lab().host(2), command);
+    reports(&run("skein conflicts -n edited || true")?, r#"service web: set environment.TEXT to "of-h1""#)?;
+    run("skein conflicts take edited/edited --from h1 --yes")?;
+    let history: Value = serde_json::from_str(&run("skein history -n edited -o json 2>/dev/null")?)?;
+    let is_edit = |item: &&Value| item["machine"] == "h1" && item["project"]["description"] == "updated web";
+    let edit = history["items"].as_array().into_iter().flatten().find(is_edit).and_then(|item| item["id"].as_str());
+    let edit = edit.ok_or_else(|| LabError::new(format!("the edit of h1 is no update: {history}")))?;
+    reports(&run(&format!("skein undo {edit} --yes"))?, "web goes back to the version from before")?;
+    reports(&run("skein compose -p edited config")?, "of-h0")?;
+    let runs_first_version = || reports(&run("skein compose -p edited exec -T web env")?, "TEXT=of-h0");
+    eventually("the first version", PATIENCE, runs_first_version).map(drop)
 }
 
 fn can_take_compose_file(shell: &Shell<'_>) -> LabResult<()> {

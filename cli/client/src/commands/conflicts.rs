@@ -53,10 +53,11 @@ fn report_lines(report: &ConflictReport) -> Vec<String> {
     lines
 }
 
-fn change_line(SideChange { object_ref, what, user, tool, time_ms, in_force }: &SideChange) -> String {
+fn change_line(SideChange { object_ref, subject, what, user, tool, time_ms, in_force }: &SideChange) -> String {
     let fate = if *in_force { "in force " } else { "discarded" };
     let author = format!(" (by {} with {}, {})", or_unknown(user.clone()), or_unknown(tool.clone()), ago(*time_ms));
-    format!("{fate}  {} {}: {what}{}", object_ref.kind, object_ref.name, if *time_ms == 0 { "" } else { &author })
+    let subject = subject.clone().unwrap_or_else(|| format!("{} {}", object_ref.kind, object_ref.name));
+    format!("{fate}  {subject}: {what}{}", if *time_ms == 0 { "" } else { &author })
 }
 
 async fn resolve(

@@ -6,7 +6,9 @@ use std::time::Duration;
 use crate::units::now_ms;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use skein_history::report::{FieldBlame, HealedPartition, HistoryItem, ItemList, ObjectChange, TrashedObject};
+use skein_history::report::{
+    FieldBlame, HealedPartition, HistoryItem, ItemList, ObjectChange, TrashedObject, TrashedProject,
+};
 use skein_values::decimal_size;
 
 use super::history_response::{failure, read};
@@ -108,7 +110,8 @@ fn merge_lines(merge: &HealedPartition) -> Vec<String> {
         lines.push(format!("side {}: {operations}", side.nodes.join(", ")));
     }
     for conflict in &merge.conflicts {
-        lines.push(format!("conflict in {}: {}", conflict.object_ref, conflict.path));
+        let by_path = || format!("{}: {}", conflict.object_ref, conflict.path);
+        lines.push(format!("conflict in {}", conflict.title.clone().unwrap_or_else(by_path)));
         lines.extend(conflict.values.iter().map(|item| {
             let (value, fate) =
                 (item.value.as_deref().unwrap_or("(removed)"), if item.stands { "stands" } else { "lost  " });
@@ -207,27 +210,53 @@ pub(super) async fn trash(client: Client, flags: TrashFlags) -> Result<(), Comma
             "The trash is emptied. A machine that is away empties its own when it returns.\n{data}"
         ));
     }
-    let row = |object: TrashedObject| {
-        let data = object.data.map(|data| {
-            format!("{} of data on {}, for {}", decimal_size(data.bytes), data.nodes.join(", "), left(data.until_ms))
-        });
-        let (note, bytes) = (object.missing.or(data).unwrap_or_default(), decimal_size(object.bytes as u64));
-        vec![
-            object.object_ref.to_string(),
-            object.operation,
-            ago(object.deleted_ms),
-            or_unknown(object.user),
-            bytes,
-            left(object.until_ms),
-            note,
-        ]
-    };
     let columns = ["OBJECT", "OPERATION", "DELETED", "USER", "SIZE", "KEPT FOR", "NOTE"];
     let lines = |items: Vec<TrashedObject>| {
-        let commands = data_lines(&items);
-        [table(&columns, items.into_iter().map(row), "The trash is empty."), commands].concat()
+        [table(&columns, trash_rows(&items).into_iter(), "The trash is empty."), data_lines(&items)].concat()
     };
     show(&client, &flags.common, ("trash", &[("namespace", flags.namespace)]), lines).await
+}
+
+/// One row for each deleted project, and one for each other object, the oldest first.
+fn trash_rows(items: &[TrashedObject]) -> Vec<Vec<String>> {
+    let objects = items.iter().filter(|item| item.project.is_none() && !item.is_superseded);
+    let mut rows = Vec::from_iter(objects.map(|object| (object.deleted_ms, object_row(object))));
+    let projects = TrashedProject::from_items(items);
+    rows.extend(projects.iter().map(|project| (project.deleted_ms, project_row(project, items))));
+    rows.sort_by_key(|(deleted_ms, _)| *deleted_ms);
+    rows.into_iter().map(|(_, row)| row).collect()
+}
+
+fn object_row(object: &TrashedObject) -> Vec<String> {
+    let data = object.data.as_ref().map(|data| {
+        format!("{} of data on {}, for {}", decimal_size(data.bytes), data.nodes.join(", "), left(data.until_ms))
+    });
+    vec![
+        object.object_ref.to_string(),
+        object.operation.clone(),
+        ago(object.deleted_ms),
+        or_unknown(object.user.clone()),
+        decimal_size(object.bytes as u64),
+        left(object.until_ms),
+        object.missing.clone().or(data).unwrap_or_default(),
+    ]
+}
+
+fn project_row(project: &TrashedProject, items: &[TrashedObject]) -> Vec<String> {
+    let objects = || project.items.iter().map(|index| &items[*index]);
+    let data = objects().filter_map(|object| {
+        Some(format!("the volume {} is kept for {}", object.object_ref.name, left(object.data.as_ref()?.until_ms)))
+    });
+    let missing = objects().filter_map(|object| Some(format!("{}: {}", object.object_ref, object.missing.as_ref()?)));
+    vec![
+        format!("Project {}", project.namespace),
+        project.operation.clone(),
+        ago(project.deleted_ms),
+        or_unknown(project.user.clone()),
+        decimal_size(objects().map(|object| object.bytes as u64).sum()),
+        left(project.until_ms),
+        Vec::from_iter(std::iter::once(project.contents.clone()).chain(data).chain(missing)).join("; "),
+    ]
 }
 
 /// Warns of each claim whose data is in the trash. Returns whether there is one.

@@ -34,7 +34,8 @@ pub(super) async fn run(client: Client, flags: UndoFlags) -> Result<(), CommandE
     let namespace = namespace.map(|project| skein_compose::ClusterState::new(&project).namespace);
     let neighbours =
         neighbours.map(|choice| if choice == "keep" { NeighbourPolicy::Keep } else { NeighbourPolicy::RollBack });
-    let request = UndoRequest { id, dry_run: true, partial, accept_stale, with_data, neighbours, namespace };
+    let request =
+        UndoRequest { id, dry_run: true, partial, accept_stale, with_data, neighbours, namespace, version: None };
     let response = send(&client, ROUTE, &request).await?;
     let planned: UndoResult = read(response.clone())?;
     let is_rejected = !planned.missing.is_empty() && !partial;
@@ -159,6 +160,10 @@ pub(super) async fn send(client: &Client, route: &str, request: &impl serde::Ser
 
 fn plan_lines(undone: &UndoResult) -> Vec<String> {
     let mut lines = vec![format!("Undo of {}: {}", title(&undone.operation), undone.operation.summary)];
+    // Other objects are what their user has written, so their steps need no translation.
+    if undone.operation.project.is_some() {
+        lines.extend(undone.outcomes.iter().map(|outcome| format!("  {outcome}")));
+    }
     lines.extend(undone.steps.iter().flat_map(step_lines));
     lines.extend(undone.restarts.iter().map(|pod| format!("  restart {pod}")));
     lines.extend(data_lines(undone).map(|line| format!("  {line}")));

@@ -32,7 +32,7 @@ pub use self::migrate::{
     mounts_any,
 };
 pub use self::one_off::{OneOff, one_off, one_offs, opening, variables_secret};
-pub use self::preview::{preview, preview_rollback, preview_stages};
+pub use self::preview::{preview, preview_rollback, preview_stages, resumed_services};
 pub use self::release::ReleaseObjects;
 pub use self::rollback::{RollbackPlan, rollback};
 pub use self::select::{RelatedServices, ServiceSource, select};
@@ -41,7 +41,7 @@ pub use self::stages::{PlanStage, stages};
 pub(crate) use self::start::again;
 pub use self::start::{CommandLocation, StartPlan, start};
 pub(crate) use self::up::has_text;
-pub use self::up::{ListenerCheck, OldVolumes, UpPlan, UpRequest, record, up};
+pub use self::up::{ListenerCheck, OldVolumes, UpPlan, UpRequest, mismatched_services, record, up};
 pub use self::update::{NewImage, UpdatePlan, update};
 pub use self::writers::{NewUsage, OtherProjects};
 use crate::cluster::{

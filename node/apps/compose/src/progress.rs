@@ -16,6 +16,7 @@ use skein_values::time::parse_rfc3339;
 
 use self::ports::{PortProgress, ports};
 pub use self::ports::{addresses, caveats};
+pub use self::scheduled::{ScheduledRun, ServiceSchedule, schedules};
 pub use self::wait::{STANDSTILL_LIMIT, ServiceWait, WaitError};
 use crate::cluster::{
     ClusterState, annotation, fingerprint, is, is_same_pod, is_scheduled, is_stopped, name_of, needs, summary_of,

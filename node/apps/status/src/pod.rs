@@ -231,7 +231,12 @@ fn not_ready(pod: &Value) -> HealthDiagnosis {
         (false, true) => "it runs, but its startup probe fails",
         (false, false) => return HealthDiagnosis::blocked(WORD, text(&condition(pod, "Ready")["message"])),
     };
-    HealthDiagnosis::bad(WORD, detail, "Read its output.", NextStep::Logs)
+    HealthDiagnosis::bad(
+        WORD,
+        detail,
+        "Read the probe's output in the pod's events, and the pod's log.",
+        NextStep::Logs,
+    )
 }
 
 /// How far the image is that a pod waits for.

@@ -117,6 +117,14 @@ fn a_service_that_fails_its_check_is_not_called_starting() {
 }
 
 #[test]
+fn a_service_without_a_ready_pod_is_not_called_running() {
+    let mut inputs = facts(&ready());
+    let job = json!({"metadata": {"labels": {"compose.skein.dev/project": "shop"}}});
+    inputs.objects = vec![object("Job", "web", None, job)];
+    assert_eq!(ClusterStatus::from_inputs(inputs).workloads[0].word, "starting");
+}
+
+#[test]
 fn a_daemon_that_restarts_is_not_called_unreachable() {
     let mut inputs = facts(&ready());
     inputs.nodes[1] = node("b", "Unknown");

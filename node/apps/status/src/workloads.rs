@@ -239,9 +239,20 @@ impl WorkloadGroup<'_> {
             }
             true if self.object_ref.kind == "CronJob" => (HealthState::Done, "scheduled"),
             true => (HealthState::Done, "finished"),
-            false => (HealthState::Busy, "running"),
+            false => (HealthState::Busy, self.unfinished_word()),
         };
         (HealthDiagnosis::plain(state, word), None)
+    }
+
+    /// A Compose service that is a Job reads like any other service while it has no ready pod.
+    fn unfinished_word(&self) -> &'static str {
+        let is_of_compose = self.object["metadata"]["labels"][PROJECT_LABEL].is_string();
+        if !is_of_compose || self.pods.iter().any(|(health, _)| health.state == HealthState::Ok) {
+            return "running";
+        }
+        let mut words = self.pods.iter().map(|(health, _)| health.word);
+        // The word for a pull needs its pod's detail.
+        words.find(|word| *word != pod::PULLS && REASONS_TO_WAIT.contains(word)).unwrap_or("starting")
     }
 
     /// Whether a Job lacks a pod, or a CronJob its next run, that only a majority would make.

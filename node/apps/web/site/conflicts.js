@@ -10,10 +10,10 @@ import { stepList, volumeLine } from './undo.js';
 import { listed, moment, named, shortened } from './words.js';
 
 /**
- * @typedef {{ kind: string, name: string, what: string, user: string, timeMs: number, inForce: boolean }} SideChange
+ * @typedef {{ kind: string, name: string, subject?: string, what: string, user: string, timeMs: number, inForce: boolean }} SideChange
  * @typedef {{ machines: string[], changes: SideChange[] }} Side
  * @typedef {{ application: string, version: string, sides: Side[] }} Report
- * @typedef {{ conflict: Report, steps: import('./summaries.js').Change[], volumes: any[], restarts: any[], notes: string[],
+ * @typedef {{ conflict: Report, steps: object[], outcomes: string[], volumes: any[], restarts: any[], notes: string[],
  *   missing: string[], warnings: string[], pending: string[], done: boolean }} Resolved
  */
 
@@ -53,10 +53,11 @@ export function conflictSides(problemId, mayResolve) {
 }
 
 /** @param {SideChange} change */
-function changeRow({ kind, name, what, user, timeMs, inForce }) {
+function changeRow({ kind, name, subject, what, user, timeMs, inForce }) {
   const state = stateWord(inForce ? { state: 'ok', word: 'in effect' } : { state: 'gone', word: 'discarded' });
   const author = [user && `by ${user}`, timeMs > 0 && `at ${moment(timeMs)}`].filter(Boolean).join(' ');
-  return h('li', {}, h('p.route', {}, state, soft(author)), h('b', {}, `${kind} ${name}`), `: ${shortened(what, MAX_CHANGE_CHARS)}`);
+  const title = h('b', {}, subject ?? `${kind} ${name}`);
+  return h('li', {}, h('p.route', {}, state, soft(author)), title, `: ${shortened(what, MAX_CHANGE_CHARS)}`);
 }
 
 /** @type {(body: object) => Promise<Resolved>} */
@@ -77,7 +78,7 @@ async function resolve(application, side) {
   const content = h(
     'div.wide',
     {},
-    stepList(plan.steps, `switches to ${version}`),
+    stepList(plan),
     notes(plan.volumes.map(volumeLine), 'bad'),
     notes([...plan.notes, ...plan.warnings]),
     plan.restarts.length > 0 && h('p', {}, `This restarts ${listed(plan.restarts.map(named))}.`),

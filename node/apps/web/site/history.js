@@ -5,7 +5,6 @@ import { h } from './dom.js';
 import { fact, polled } from './facts.js';
 import { button, crumbs, empty, filter, foldable, linkButton, mark, notes, rows, soft, top, whenAnswered } from './parts.js';
 import { link } from './routes.js';
-import { describeEntry, needsFields, projectOf } from './summaries.js';
 import { changeList, mayUndo, undo } from './undo.js';
 import { count, listed, moment, named, shortened } from './words.js';
 
@@ -29,8 +28,7 @@ export function historyPage(kind, namespace, name) {
   const { field, fits, text } = filter('Filter history');
   const incidents = polled(`/skein/v1/incidents?${query}`, INCIDENTS_LIFE_MS);
   const show = ({ items }) => {
-    const matches = item =>
-      fits(describeEntry(item), item.summary, item.user, item.machine, item.tool, ...item.changes.map(named));
+    const matches = item => fits(item.summary, item.user, item.machine, item.tool, ...item.changes.map(named));
     const happened = (incidents.value?.items ?? []).filter(({ summary }) => fits(summary));
     const shown = [...items.filter(matches), ...happened].toSorted((one, other) => one.timeMs - other.timeMs).reverse();
     const change = item => (item.merge ? mergeCard(item, items) : operation(item));
@@ -57,15 +55,13 @@ function incident(item) {
 
 /** An operation's row in a timeline. */
 export function operation(item) {
-  const { id, summary, user, machine, tool, changes } = item;
+  const { id, summary, user, machine, tool, changes, project } = item;
   const origin = [user && `by ${user}`, tool && `with ${tool}`, machine && `on ${machine}`].filter(Boolean).join(' ');
   // An operation that is still running gains changes, so their number is a part of the key.
   const withFields = () => fact(`history ${id} ${changes.length}`, () => read(encoded`/skein/v1/history?id=${id}`), DETAILS_LIFE_MS);
-  const text = describeEntry((needsFields(item) && withFields().value?.items[0]) || item);
-  const title = h('span.name', {}, h('b', {}, text), soft(origin));
-  const project = projectOf(item);
+  const title = h('span.name', {}, h('b', {}, summary), soft(origin));
   const details = () => [
-    project && h('p.soft', {}, `${summary}. `, h('a', { href: link('project', project) }, `Open ${project}`)),
+    project && h('p', {}, h('a.outside', { href: link('project', project.namespace) }, `Open ${project.namespace}`)),
     whenAnswered(withFields(), 'it', ({ items }) => changeList(items[0]?.changes ?? changes)),
   ];
   return h(
@@ -86,7 +82,7 @@ function mergeCard(item, items) {
     return all.length > 0 && [h('h3', {}, title), h('ul', {}, lines, more > 0 && h('li.soft', {}, `and ${more} more`))];
   };
   const side = ({ machines, operations }) => {
-    const summaries = items.filter(({ id }) => operations.includes(id)).map(describeEntry);
+    const summaries = items.filter(({ id }) => operations.includes(id)).map(({ summary }) => summary);
     const said = summaries.length > 0 && soft(` (${listed(summaries)})`);
     return [h('b', {}, listed(machines)), `: ${count(operations.length, 'operation')}`, said];
   };
@@ -94,7 +90,8 @@ function mergeCard(item, items) {
     const text = typeof value === 'string' ? h('code', {}, shortened(value, VALUE_CHARS_LIMIT)) : 'Its removal';
     return h('li', {}, text, ` ${stands ? 'is in effect' : 'was discarded'}, by ${user} on ${machine}`);
   };
-  const conflict = one => [h('code', {}, one.path), ` of ${named(one)}`, h('ul.values', {}, one.values.map(value))];
+  const field = one => one.title ?? [h('code', {}, one.path), ` of ${named(one)}`];
+  const conflict = one => [field(one), h('ul.values', {}, one.values.map(value))];
   const isClean = !conflicts.length && !lostEdits.length;
   const card = [
     h('h2', {}, `The cluster was partitioned from ${moment(fromMs)} to ${moment(toMs)}`),

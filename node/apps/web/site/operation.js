@@ -1,12 +1,13 @@
 // Has a machine run an operation, and watches it. The operation does not depend on this tab.
 
-import { isUnanswered, request } from './api.js';
+import { encoded, isUnanswered, request } from './api.js';
 import { tell, tellProgress } from './dialogs.js';
 import { h } from './dom.js';
 import { discardDraft } from './drafts.js';
 import { sleep } from './drawing.js';
 import { expireFacts, fact } from './facts.js';
 import { link } from './routes.js';
+import { until } from './task.js';
 
 /**
  * @typedef {{ phase: string, message?: string, advice?: string }} Phase
@@ -23,6 +24,8 @@ const UNAVAILABLE = 503;
 const WATCH_PATH = '/skein/v1/operations/watch';
 const WATCH_ITEM_PREFIX = 'skein.operation ';
 const LATEST_LIFE_MS = 2000;
+/** The verbs whose operations make releases. */
+const DEPLOYING = ['up', 'update'];
 
 /** @type {Record<string, [string, string] | undefined>} The words for a verb while it runs, and afterwards. */
 const VERBS = {
@@ -53,7 +56,7 @@ export class StaleError extends Error {}
 export class CancelledError extends Error {}
 
 /**
- * Starts an operation, and resolves to its warnings once it has succeeded.
+ * Starts an operation, and resolves to its warnings once it has succeeded, and so has the release that it makes.
  * @param {string} path
  * @param {object} body
  * @param {(text: string) => void} onprogress
@@ -89,7 +92,31 @@ async function watch(watched, onprogress) {
     discardDraft(draftPage);
     if (location.hash === draftPage) location.hash = link('project', operation.namespace);
   }
+  if (operation.target.project && DEPLOYING.includes(operation.verb)) {
+    onprogress(`${running}: waiting for its services to become healthy…`);
+    await awaitRelease(operation.target.project, operation.id);
+  }
   return [...warnings];
+}
+
+/**
+ * Waits for the node's verdict on a release, and throws unless that has succeeded.
+ * Resolves to false if there is no such release, as after a deploy that has only started services.
+ * @param {string} project
+ * @param {string} id
+ */
+export function awaitRelease(project, id) {
+  const look = async () => {
+    /** @type {import('./releases.js').Releases} */
+    const { items } = await request(encoded`/skein/v1/releases?project=${project}&brief=true`);
+    const release = items.find(item => item.id === id);
+    if (!release) return { exists: false };
+    const { number, outcome, reason } = release;
+    if (outcome === 'failed') throw new Error(`Release ${number} of ${project} has failed: ${reason}`);
+    if (outcome === 'interrupted') throw new Error(`Release ${number} of ${project} was stopped or replaced before it became healthy.`);
+    return outcome === 'succeeded' && { exists: true };
+  };
+  return until(look).then(({ exists }) => exists).finally(expireFacts);
 }
 
 /** Shows the progress and the outcome of the operations that this tab was watching before a reload. */

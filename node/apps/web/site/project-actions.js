@@ -53,6 +53,9 @@ async function confirm(body, preview) {
   return warnings.filter(warning => !preview.warnings.includes(warning));
 }
 
+/** @param {unknown} error */
+const tellFailure = error => tell(/** @type {Error} */ (error).message, { failed: true });
+
 /**
  * Runs one action at a time, and shows its failure.
  * @param {() => Promise<void>} action
@@ -63,7 +66,7 @@ async function alone(action) {
   try {
     await action();
   } catch (error) {
-    tell(/** @type {Error} */ (error).message, { failed: true });
+    tellFailure(error);
   } finally {
     isActing = false;
   }
@@ -73,7 +76,7 @@ async function alone(action) {
  * @param {string} outcome
  * @param {string[]} warnings
  */
-function report(outcome, warnings) {
+export function report(outcome, warnings) {
   tell([outcome, ...warnings.map(warning => `Warning: ${warning}`)].join(' '), { stays: warnings.length > 0 });
 }
 
@@ -171,8 +174,8 @@ export const update = (namespace, stopped) =>
     tell(`${count(names.length, 'image')} can be updated.`);
     if (!(await agreeToUpdate(namespace, preview, [...doubts(own), ...skipped]))) return;
 
-    const warnings = await confirm(body, preview);
-    report(`Starting ${listed(Object.keys(preview.updated))} with the new ${names.length > 1 ? 'images' : 'image'}.`, warnings);
+    // This is not awaited: the verdict may take minutes, and the user must be able to stop a service meanwhile.
+    confirm(body, preview).then(warnings => report(`Updated ${listed(Object.keys(preview.updated))}.`, warnings), tellFailure);
   });
 
 /** @param {Comparison[]} all */

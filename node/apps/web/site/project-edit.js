@@ -13,7 +13,7 @@ import { draftNotice, outcome, step, textField, working } from './form.js';
 import { button, crumbs, empty, foldable, labelled, missing, notes, top } from './parts.js';
 import { whenAnswered } from './parts.js';
 import { composePlan, preview } from './plan.js';
-import { originLines, polledProject } from './project.js';
+import { mismatchNote, originLines, polledProject } from './project.js';
 import { SECRETS, objectPath } from './resources.js';
 import { link } from './routes.js';
 import { RECORD } from './summaries.js';
@@ -47,11 +47,12 @@ export function editProjectPage(namespace) {
     hold(`begin ${location.hash}`, () => void Promise.resolve().then(working(state, () => begin(state, namespace, origin))));
     return outcome(state);
   };
-  const { value, error } = state.base ? {} : polledProject(namespace);
+  const { value, error } = polledProject(namespace);
   const editor = () => (state.rows ? reviewStep(state) : textStep(state, namespace));
   return [
     crumbs(['Workloads', link('workloads')], [namespace, link('project', namespace)]),
     top(`Edit ${namespace}`, []),
+    mismatchNote(namespace, value),
     state.base ? editor() : whenAnswered({ value, error }, 'the project', show),
   ];
 }

@@ -1,5 +1,6 @@
 // The home page's list of Compose projects, with their state and links.
 
+import { request } from './api.js';
 import { deployLink } from './deploy.js';
 import { h } from './dom.js';
 import { fact } from './facts.js';
@@ -15,6 +16,7 @@ import { projectEntry, readiness } from './workloads.js';
 
 /** Each project's links take a request, so they are refreshed rarely, and only for the rows that are shown. */
 const LINKS_LIFE_MS = 15_000;
+const RECORDS_LIFE_MS = 5000;
 const FIRST_ROWS = 12;
 const MAX_LINKS = 4;
 const PROJECT_LABEL = 'compose.skein.dev/project';
@@ -25,23 +27,33 @@ export function projectList() {
   const names = new Set(workloads.flatMap(({ project }) => project ?? []));
   /** @type {{ metadata: { namespace: string, labels?: Record<string, string>, deletionTimestamp?: string } }[]} */
   const claims = watchedWidely(CLAIMS).items;
-  // The status does not list a project that is down, but its volumes must stay within reach.
+  // The status does not list a project that is down, but its file and its volumes must stay within reach.
   const kept = claims.filter(({ metadata }) => metadata.labels?.[PROJECT_LABEL] && !metadata.deletionTimestamp);
-  const down = [...new Set(kept.map(({ metadata }) => metadata.namespace))].filter(name => !names.has(name)).sort();
+  const withVolumes = new Set(kept.map(({ metadata }) => metadata.namespace));
+  const readRecords = () => request('/skein/v1/page/projects', { method: 'POST', body: {}, isRepeatable: true });
+  /** @type {string[]} */
+  const withRecords = fact('project records', readRecords, RECORDS_LIFE_MS).value?.namespaces ?? [];
+  const down = [...new Set([...withVolumes, ...withRecords])].filter(name => !names.has(name)).sort();
   if (!names.size && !down.length) return false;
   const entries = [...names].map(name => projectEntry(name, workloads.filter(({ project }) => project === name)));
   entries.sort((a, b) => byState(a, b) || byPlace(a.about, b.about));
   const heading = h('div.heading', {}, h('h2', {}, 'Projects'), deployLink());
-  const anyRow = (/** @type {string | ReturnType<typeof projectEntry>} */ item) => (typeof item === 'string' ? downRow(item) : row(item));
+  const anyRow = (/** @type {string | ReturnType<typeof projectEntry>} */ item) =>
+    (typeof item === 'string' ? downRow(item, withVolumes.has(item)) : row(item));
   return h('section', { key: 'projects' }, heading, rows('ul.entries.projects', [...entries, ...down], anyRow, FIRST_ROWS));
 }
 
 /** @type {(name: string, detail: string) => unknown} */
 const title = (name, detail) => h('div.name', {}, h('h3', {}, h('a', { href: link('project', name) }, name)), soft(detail));
 
-/** @param {string} name */
-const downRow = name =>
-  h('li', { key: name }, title(name, 'Its volumes are kept'), h('p.route', {}, stateWord({ state: 'done', word: 'down' })));
+/**
+ * @param {string} name
+ * @param {boolean} hasVolumes
+ */
+function downRow(name, hasVolumes) {
+  const kept = hasVolumes ? 'Its volumes are kept' : 'Its Compose file is kept';
+  return h('li', { key: name }, title(name, kept), h('p.route', {}, stateWord({ state: 'done', word: 'down' })));
+}
 
 /** @param {ReturnType<typeof projectEntry>} entry */
 function row(entry) {

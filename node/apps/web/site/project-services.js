@@ -34,7 +34,7 @@ export const isOff = ({ stage }) => ['stopped', 'completed', 'failed'].includes(
  * @param {Service[]} services
  */
 export function serviceSections(namespace, services) {
-  if (!services.length) return section('Services', empty('No services', 'The project is down. To deploy it again, edit it.'));
+  if (!services.length) return section('Services', empty('No services', 'The project is down.'));
   /** @type {Chosen} */
   const chosen = pageState('services', {});
   /** @type {Pod[]} */
@@ -72,11 +72,12 @@ function uptime({ running }, pods) {
  * @param {unknown[]} controls
  */
 function serviceRow(namespace, service, figures, controls) {
-  const { name, image, kind, workload, machines, addresses } = service;
+  const { name, image, kind, workload, machines, addresses, healthCheck } = service;
   const title = h('h3', {}, h('a', { href: link('workload', kind, namespace, workload) }, name));
   const facts = [machines.length > 0 && `on ${listed(machines)}`, ...figures].filter(Boolean);
   const state = h('p.route', {}, stateWord(service), facts.map(text => soft(text)));
-  const lines = h('div.lines', {}, state, addresses.map(address), h('div.buttons.small', {}, controls));
+  const check = healthCheck && [soft('Last failed health check:'), h('pre.probe', {}, healthCheck)];
+  const lines = h('div.lines', {}, state, check, addresses.map(address), h('div.buttons.small', {}, controls));
   return h('li', { key: name }, h('div.name', {}, title, soft(image)), lines);
 }
 

@@ -11,15 +11,15 @@ import { operation } from './history.js';
 import { namespaceHostGraphs } from './host-graphs.js';
 import { inviteButton } from './invite.js';
 import { operationBanner } from './operation.js';
-import { button, command, crumbs, linkButton, missing, pageState, rows, section, stateWord, top, whenAnswered } from './parts.js';
+import { button, command, crumbs, linkButton, missing, notes, pageState, rows, section, stateWord, top, whenAnswered } from './parts.js';
 import { deleteProject, mayAct, switchServices, update } from './project-actions.js';
-import { setVirtualIp } from './project-address.js';
+import { setVirtualIp, startProject } from './project-redeploy.js';
+import { schedulesSection } from './project-schedules.js';
 import { isOff, serviceSections } from './project-services.js';
 import { releasesSection } from './releases.js';
 import { CLAIMS, PODS, SECRETS } from './resources.js';
-import { isWorkload, link } from './routes.js';
+import { link } from './routes.js';
 import { cluster } from './status.js';
-import { isRecord } from './summaries.js';
 import { troubles } from './troubles.js';
 import { mayUndo, undo } from './undo.js';
 import { claimRows } from './volumes.js';
@@ -29,13 +29,14 @@ import { projectEntry, readiness } from './workloads.js';
 
 /**
  * @typedef {{ name: string, image: string, state: string, word: string, machines: string[], kind: string,
- *   workload: string, addresses: string[], ties: string[], stage: string, lastLines: string[],
+ *   workload: string, addresses: string[], ties: string[], stage: string, lastLines: string[], healthCheck?: string,
  *   running: { pod: string, container: string }[] }} Service
  * @typedef {{ name: string, home?: string, ignore: string[], isPasted: boolean, isEditable: boolean, places: string[] }} Origin
  * @typedef {{ text: string, command: string, button?: { action: string, claim: string } }} Remedy
- * @typedef {{ services: Service[], claims: string[], remedies: Remedy[], origin?: Origin, survival?: Survival }} Project
+ * @typedef {{ services: Service[], claims: string[], remedies: Remedy[], origin?: Origin, survival?: Survival, revision: string,
+ *   schedules: import('./project-schedules.js').ServiceSchedule[], updateSchedule?: import('./project-schedules.js').Schedule }} Project
  * @typedef {{ action: string, kind: string, name: string }} Change
- * @typedef {{ id: string, summary: string, undoes?: string, merge?: object, onlySwitches?: boolean,
+ * @typedef {{ id: string, summary: string, undoes?: string, merge?: object, project?: { isCreation: boolean, isUpdate: boolean },
  *   changes: Change[] }} Operation
  * @typedef {{ name: string, api: string }} Machine
  * @typedef {{ state: string, word: string, verdicts: { reason?: string }[] }} Survival
@@ -44,6 +45,8 @@ import { projectEntry, readiness } from './workloads.js';
 const PROJECT_LIFE_MS = 2000;
 /** Each verdict runs the scheduler once for every machine. */
 const SURVIVAL_LIFE_MS = 15_000;
+/** The comparison is repeated sooner if the project's revision changes. */
+const MISMATCH_LIFE_MS = 60_000;
 /** How many of the project's operations are fetched, and how many of them are shown. */
 const OPERATIONS_LIMIT = 20;
 const SHOWN_OPERATIONS_LIMIT = 5;
@@ -66,6 +69,18 @@ function polledSurvival(namespace, services) {
   const { machine, two_machines: votes } = statusNow();
   const key = JSON.stringify([machine, namespace, votes, services.map(one => [one.state, one.machines, one.running, one.ties])]);
   return fact(`survival ${key}`, () => readProject(namespace, '?survival=true'), SURVIVAL_LIFE_MS);
+}
+
+/**
+ * The node's note on the services that differ from the stored file, if any do.
+ * @param {string} namespace
+ * @param {Project} [project]
+ */
+export function mismatchNote(namespace, project) {
+  if (!project?.origin?.isEditable) return false;
+  const key = `${statusNow().machine} mismatch ${namespace} ${project.revision}`;
+  const mismatch = fact(key, () => readProject(namespace, '?mismatch=true'), MISMATCH_LIFE_MS).value?.mismatch;
+  return mismatch && h('div.mismatch', {}, notes([mismatch]));
 }
 
 /** @param {string} namespace */
@@ -93,6 +108,7 @@ export function projectPage(namespace) {
   const off = entry && entry.wanted > 0 ? stopped(project?.services ?? []) : [];
   const line = [
     entry && [stateWord(entry), h('span', {}, readiness(entry))],
+    project?.services.length === 0 && stateWord({ state: 'done', word: 'down' }),
     off.length > 0 && h('span', {}, `${listed(off)} stopped`),
     h('span', {}, 'Compose project'),
   ];
@@ -103,13 +119,14 @@ export function projectPage(namespace) {
   const controls = [
     mayEdit(namespace, project?.origin) && linkButton('Edit', link('edit-project', namespace)),
     last && mayUndo(last.changes) && button('Roll back', () => undo(last.id, 'Roll back')),
-    project && mayAct(namespace) && projectButtons(namespace, project.services),
+    project && mayAct(namespace) && projectButtons(namespace, project),
   ];
   const verdict = (/** @type {Service[]} */ services, /** @type {Remedy[]} */ remedies) =>
     whenAnswered(polledSurvival(namespace, services), 'the drill', (/** @type {Required<Project>} */ judged) =>
       survival(namespace, judged.survival, remedies, project?.origin));
-  const show = (/** @type {Project} */ { services, claims, remedies, origin }) => [
+  const show = (/** @type {Project} */ { services, claims, remedies, origin, schedules, updateSchedule }) => [
     serviceSections(namespace, services),
+    schedulesSection(schedules, updateSchedule),
     services.length > 0 && projectGraphs(namespace),
     namespaceHostGraphs(namespace),
     releasesSection(namespace, origin?.name ?? namespace),
@@ -121,6 +138,7 @@ export function projectPage(namespace) {
     crumbs(['Workloads', link('workloads')]),
     top(namespace, line, actionMenu(controls)),
     banner,
+    !banner && mismatchNote(namespace, project),
     troubles((/** @type {{ about?: { namespace: string } }} */ { about }) => about?.namespace === namespace),
     whenAnswered({ value: project, error }, 'the project', show),
     operations.length > 0 && section('Changes', rows('ol.timeline', operations, operation, SHOWN_OPERATIONS_LIMIT)),
@@ -129,12 +147,13 @@ export function projectPage(namespace) {
 
 /**
  * @param {string} namespace
- * @param {Service[]} services
+ * @param {Project} project
  */
-function projectButtons(namespace, services) {
+function projectButtons(namespace, { services, origin }) {
   const act = (/** @type {string} */ text, /** @type {import('./project-actions.js').Verb} */ verb) =>
     button(text, () => switchServices(verb, namespace));
   return [
+    !services.length && origin && mayEdit(namespace, origin) && button('Start', () => startProject(namespace, origin)),
     services.some(service => isOff(service) && service.stage !== 'completed') && act('Start', 'start'),
     !services.every(isOff) && button('Update', () => update(namespace, stopped(services))),
     !services.every(isOff) && [act('Restart', 'restart'), act('Stop', 'stop')],
@@ -168,11 +187,11 @@ function actionMenu(controls) {
 function lastUpdate(operations) {
   const undone = new Set();
   for (const item of operations) {
-    const { id, undoes, changes } = item;
+    const { id, undoes, project } = item;
     if (undone.has(id)) continue;
-    if (changes.some(change => isRecord(change) && change.action === 'created')) return undefined;
+    if (project?.isCreation) return undefined;
     if (undoes) undone.add(undoes);
-    else if (!item.onlySwitches && changes.some(change => isRecord(change) || isWorkload(change.kind))) return item;
+    else if (project?.isUpdate) return item;
   }
   return undefined;
 }

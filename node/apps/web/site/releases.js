@@ -3,9 +3,8 @@
 import { encoded, request } from './api.js';
 import { ask, tell, tellProgress } from './dialogs.js';
 import { h } from './dom.js';
-import { sleep } from './drawing.js';
 import { expireFacts, polled } from './facts.js';
-import { runOperation } from './operation.js';
+import { awaitRelease, runOperation } from './operation.js';
 import { button, rows, section, soft, stateWord, whenAnswered } from './parts.js';
 import { mayAct } from './project-actions.js';
 import { listed, moment } from './words.js';
@@ -13,13 +12,12 @@ import { listed, moment } from './words.js';
 /**
  * @typedef {'deploying' | 'starting' | 'succeeded' | 'failed' | 'interrupted'} Outcome
  * @typedef {{ number: number, id: string, time: string, timeMs: number, user: string, message: string, changedImages: string[],
- *   outcome: Outcome, reason?: string, isRestorable: boolean }} Release
+ *   outcome: Outcome, reason?: string, rollbackError?: string, isRestorable: boolean }} Release
  * @typedef {{ items: Release[], current?: number, summary: string[] }} Releases
  */
 
 const RELEASES_LIFE_MS = 2000;
 const SHOWN_LIMIT = 5;
-const OUTCOME_POLL_MS = 1000;
 
 /** @type {Record<Outcome, string>} */
 const STATES = { deploying: 'busy', starting: 'busy', succeeded: 'ok', failed: 'bad', interrupted: 'done' };
@@ -43,7 +41,8 @@ export function releasesSection(namespace, project) {
  * @param {number | undefined} current
  * @param {string | false} project False if the user may not change it.
  */
-function releaseRow({ number, time, timeMs, user, message, changedImages, outcome, reason, isRestorable }, current, project) {
+function releaseRow(release, current, project) {
+  const { number, time, timeMs, user, message, changedImages, outcome, reason, rollbackError, isRestorable } = release;
   const origin = [changedImages.length > 0 && listed(changedImages), user && `by ${user}`].filter(Boolean).join(' ');
   const word = number === current ? `${outcome}, current` : outcome;
   return h(
@@ -55,6 +54,7 @@ function releaseRow({ number, time, timeMs, user, message, changedImages, outcom
       {},
       h('p', {}, h('b', {}, message ? `Release ${number}: ${message}` : `Release ${number}`), ' ', soft(origin)),
       h('p', {}, stateWord({ state: STATES[outcome], word }), reason && [' ', soft(reason)]),
+      rollbackError && h('p.soft', {}, `It could not be rolled back: ${rollbackError}`),
     ),
     project && isRestorable && number !== current && button('Return', () => returnTo(project, number)),
   );
@@ -72,28 +72,11 @@ async function returnTo(project, number) {
     if (!(await ask(/** @type {any} */ ({ title: `Return to release ${number}?`, lines: question, yes: 'Return' })))) return;
     await runOperation('/skein/v1/operations/start', { plan, revision }, tellProgress);
     tellProgress(`Starting release ${number} of ${project}…`);
-    const { outcome, reason } = await awaitOutcome(project, plan.release.id);
-    if (outcome !== 'succeeded') throw new Error(`The return to release ${number} has not succeeded: ${reason ?? outcome}`);
+    if (!(await awaitRelease(project, plan.release.id))) throw new Error('The release is no longer listed. See History.');
     tell(`${project} is on release ${number}.`);
   } catch (error) {
     tell(/** @type {Error} */ (error).message, { failed: true });
   } finally {
     expireFacts();
-  }
-}
-
-/**
- * @param {string} project
- * @param {string} id
- * @returns {Promise<Release>}
- */
-async function awaitOutcome(project, id) {
-  for (;;) {
-    /** @type {Releases} */
-    const { items } = await request(encoded`/skein/v1/releases?project=${project}&brief=true`);
-    const release = items.find(item => item.id === id);
-    if (!release) throw new Error('The release is no longer listed. See History.');
-    if (STATES[release.outcome] !== 'busy') return release;
-    await sleep(OUTCOME_POLL_MS);
   }
 }

@@ -7,7 +7,6 @@ import { may } from './facts.js';
 import { resourceOfKind } from './kinds.js';
 import { disclosure, notes } from './parts.js';
 import { startTask } from './resumable.js';
-import { describeEntry, describeSteps, projectOf, undoOutcome } from './summaries.js';
 import { age, bytes, count, listed, moment, named, shortened } from './words.js';
 
 const UNDO_PATH = '/skein/v1/undo';
@@ -57,10 +56,11 @@ export function changeList(changes, verbs = DONE) {
   return h('ul.changes', {}, changes.slice(0, CHANGES_LIMIT).map(row), more && h('li.soft', {}, more));
 }
 
-/** The steps of a plan: sentences about services and volumes, with the objects folded away below them. */
-export function stepList(steps, outcome) {
+/** The steps of a plan: the node's sentences about services and volumes, with the objects folded away below them. */
+export function stepList({ steps, outcomes }) {
+  const lines = outcomes ?? [];
   if (!steps.length) return false;
-  const [lines, objects] = [describeSteps(steps, outcome), changeList(steps, TO_DO)];
+  const objects = changeList(steps, TO_DO);
   if (!lines.length) return objects;
   const more = lines.length - CHANGES_LIMIT;
   const items = [lines.slice(0, CHANGES_LIMIT).map(line => h('li', {}, line)), more > 0 && h('li.soft', {}, `and ${more} more`)];
@@ -138,7 +138,7 @@ async function agree(plan, planWithData, verb) {
   const content = h(
     'div.wide',
     {},
-    stepList(steps, undoOutcome(operation)),
+    stepList(plan),
     part('Cannot be restored', missing, 'bad'),
     part('Volumes that it deletes', volumes.map(volumeLine), 'bad'),
     part('Pods that it restarts', restarts.map(named), 'busy'),
@@ -150,15 +150,15 @@ async function agree(plan, planWithData, verb) {
   );
   const nothing = further ? 'Only the data is left to restore.' : 'There is nothing left to undo.';
   const lines = [
-    `${describeEntry(operation)}, by ${operation.user} at ${moment(operation.timeMs)}.`,
+    `By ${operation.user} at ${moment(operation.timeMs)}: ${operation.summary}.`,
     !steps.length && nothing,
     // With two buttons, these would read as if they held for both.
     ...(further ? [] : (dataNotes ?? []).map(dataLine)),
   ];
   const yes = steps.length > 0 && `${verb}${partial ? ' the rest' : ''}${further ? ', keep the data' : ''}`;
   const harmful = partial || volumes.length > 0 || steps.some(({ action }) => action === 'deleted');
-  const title = `${verb} ${(verb !== 'Undo' && projectOf(operation)) || 'this'}?`;
+  const title = `${verb} ${(verb !== 'Undo' && operation.project?.namespace) || 'this'}?`;
   const answer = await ask({ title, lines, content, yes, further, harmful });
-  if (further && answer === further) return { withData: true, partial: planWithData.missing.length > 0 };
-  return answer && { partial };
+  if (further && answer === further) return { withData: true, partial: planWithData.missing.length > 0, version: planWithData.version };
+  return answer && { partial, version: plan.version };
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skein_compose::plan::{self, OldVolumes, PlanStep, UpPlan, UpRequest};
-use skein_compose::{ClusterState, LoadOptions, Problem, Project, ProjectSource, familiar, path_of};
+use skein_compose::{ClusterState, LoadOptions, Problem, Project, ProjectSource, ServiceImage, familiar, path_of};
 use skein_values::compose::WORKLOAD_LABEL;
 
 /// What the project's record has in place of the computer at which `up` was typed.
@@ -128,10 +128,17 @@ impl PastedProject {
         let services = project.select(&[], true);
         source.check(&services)?;
         let mut request = self.flags(base)?;
-        // The rollback of an update has restored the earlier file too, so whoever names that image again means it.
-        let new_images =
-            project.images(&services).into_iter().filter(|image| !cluster.has_image(&familiar(&image.name)));
-        request.renewed_images = new_images.map(|image| image.service).collect();
+        // An undo may have left the file at the image that it took back. Only who newly names that image means to run it again.
+        let stored = cluster.record(name)?.and_then(|record| record.source).filter(|_| self.is_edit);
+        // A stored file that no longer loads names no image.
+        let before = stored.and_then(|stored| skein_compose::load(&stored.options(name), &stored).ok());
+        let named_before = before.map_or_else(Vec::new, |before| before.images(&before.select(&[], true)));
+        let is_new = |image: &ServiceImage| {
+            !cluster.has_image(&familiar(&image.name))
+                && !named_before.iter().any(|other| other.service == image.service && other.name == image.name)
+        };
+        request.renewed_images =
+            project.images(&services).into_iter().filter(is_new).map(|image| image.service).collect();
         request.source = Some(source.clone());
         let from_shell = |name| {
             Problem::plain(format!(
@@ -172,7 +179,9 @@ impl PastedProject {
 }
 
 /// The response to a request without `confirm`.
-pub fn preview(cluster: &ClusterState, up: UpPlan, warnings: Vec<String>) -> Value {
+pub fn preview(cluster: &ClusterState, up: UpPlan, mut warnings: Vec<String>) -> Value {
+    let resumed = plan::resumed_services(cluster, &up.steps);
+    warnings.extend(resumed.iter().map(|service| format!("{service} is stopped, and this starts it")));
     let updated_claims = json!(plan::updated_claims(cluster, &up.steps));
     let steps = Vec::from_iter(
         up.namespace.map(PlanStep::Apply).into_iter().chain(up.steps).map(|step| render_step(step, cluster)),
@@ -282,12 +291,43 @@ volumes: {data: {}}
     }
 
     #[test]
+    fn a_preview_says_that_a_renamed_volume_starts_empty_and_that_a_stopped_service_starts() {
+        let cluster = deployed(&ClusterState::new("blog"), DATABASE, "TAG=1");
+        let renamed = pasted(&DATABASE.replace("data:", "rows:"), "TAG=1");
+        let ProjectInput { source, project, request, .. } =
+            renamed.load("blog", &cluster, UpRequest::default()).unwrap();
+        let warnings = plan::up(&project, &source, &cluster, &request, &|_, _, _| false).unwrap().translation.warnings;
+        let expected = "the new volume rows starts empty; the data stays in data";
+        assert!(warnings.iter().any(|warning| warning.to_string().contains(expected)), "{warnings:?}");
+
+        assert_eq!(plan_in(&cluster, DATABASE, "TAG=2")["warnings"], json!([]));
+        let mut stopped = cluster.named(&[]).unwrap()[0].clone();
+        stopped["spec"]["replicas"] = 0.into();
+        let plan = plan_in(&cluster.with([stopped]), DATABASE, "TAG=2");
+        assert_eq!(plan["warnings"], json!(["db is stopped, and this starts it"]));
+    }
+
+    #[test]
+    fn an_edit_repeats_an_undone_update_only_if_it_newly_names_its_image() {
+        let running = deployed(&ClusterState::new("blog"), DATABASE, "TAG=1");
+        let stored_later = deployed(&running, DATABASE, "TAG=2").record_secret().unwrap().clone();
+        let renewed = |cluster: &ClusterState| {
+            let edit = PastedProject { is_edit: true, ..pasted(&format!("{DATABASE}# A remark."), "TAG=2") };
+            Vec::from_iter(edit.load("blog", cluster, UpRequest::default()).unwrap().request.renewed_images)
+        };
+        assert_eq!(renewed(&running), ["db"]);
+        assert_eq!(renewed(&running.with([stored_later])), [""; 0]);
+    }
+
+    #[test]
     fn bad_input_is_rejected() {
         let error = |pasted: PastedProject| planned(&ClusterState::new("blog"), &pasted).unwrap_err().to_string();
         assert!(
             error(pasted("name: blog\nservices:\n  web: {image: a, env_file: /etc/hostname}\n", ""))
                 .contains("/etc/hostname")
         );
+        let mounting = pasted("name: blog\nservices:\n  web: {image: a, volumes: ['./site:/site']}\n", "");
+        assert!(error(PastedProject { home: String::new(), ..mounting }).ends_with("“Machine for bind mounts”"));
         assert!(error(pasted("services:\n  web: {image: a}\n", "")).contains("needs a name"));
         assert!(error(PastedProject { address: "here".into(), ..pasted(DATABASE, "TAG=1") }).starts_with("--address"));
         assert!(error(PastedProject { is_edit: true, ..pasted(DATABASE, "TAG=1") }).contains("no longer stored"));

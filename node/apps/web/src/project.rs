@@ -5,11 +5,13 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use skein_compose::progress::{self, ServiceStage};
+use serde_json::Value;
+use skein_compose::progress::{self, ServiceSchedule, ServiceStage};
 use skein_compose::verdict::{self, SurvivalVerdict, WorkloadVerdict};
-use skein_compose::{ClusterState, Problem, ProjectRecord, address, kept, survival};
+use skein_compose::{ClusterState, Problem, ProjectRecord, address, kept, plan, survival};
 use skein_status::HealthState;
-use skein_values::json::text;
+use skein_status::releases::UpdateSchedule;
+use skein_values::json::{elements, text};
 
 use crate::compose::PLACE;
 
@@ -62,8 +64,17 @@ impl ProjectRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct ProjectView {
+    /// Changes with the services' definitions and the stored file.
+    revision: String,
     services: Vec<ServiceView>,
+    schedules: Vec<ServiceSchedule>,
+    /// `x-skein.update`, if the user may read Secrets.
+    update_schedule: Option<UpdateSchedule>,
+    /// A sentence about the services that differ from the stored file, if that was requested and any do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mismatch: Option<String>,
     /// The names of its claims.
     claims: Vec<String>,
     /// What would free the services that are tied.
@@ -155,6 +166,11 @@ struct ServiceView {
     ties: Vec<String>,
     /// While it is stopped: the end of its log, if the user may read Secrets.
     last_lines: Vec<String>,
+    /// The pods in which it runs without being healthy.
+    #[serde(skip)]
+    unhealthy_pods: Vec<String>,
+    /// The last failure of its health check in one of those, with the check's output.
+    health_check: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -228,6 +244,8 @@ impl ProjectView {
                 addresses: own.map(|[_, address]| address.clone()).collect(),
                 ties: outlooks.remove(&service.service).map_or_else(Vec::new, |outlook| outlook.ties),
                 last_lines: last_lines(cluster, &service),
+                unhealthy_pods: unhealthy_pods(&service),
+                health_check: None,
                 name: service.service,
                 image: service.image,
                 word: lost.unwrap_or(service.status),
@@ -245,7 +263,11 @@ impl ProjectView {
         });
         let remedies = remedies(cluster, &services, record.as_ref(), request.nodes);
         Ok(ProjectView {
+            revision: cluster.revision(),
             services,
+            schedules: progress::schedules(cluster),
+            update_schedule: record.and_then(|record| record.update).filter(|_| !cluster.is_empty()),
+            mismatch: None,
             claims: cluster.claim_names().into_iter().map(str::to_owned).collect(),
             remedies,
             origin,
@@ -258,6 +280,45 @@ impl ProjectView {
     pub fn with_survival(self, cluster: &ClusterState) -> Self {
         ProjectView { survival: Some(SurvivalView::from_cluster(cluster)), ..self }
     }
+
+    /// Adds how the services differ from the stored file.
+    #[must_use]
+    pub fn with_mismatch(self, cluster: &ClusterState) -> Self {
+        let Some(record) = cluster.record_secret().and_then(ProjectRecord::from_secret) else { return self };
+        let mismatch = match plan::mismatched_services(cluster, &record) {
+            Ok(services) if services.is_empty() => None,
+            Ok(services) => Some(format!(
+                "The stored Compose file does not match what is deployed for {}. The next edit deploys the whole file.",
+                Vec::from_iter(services).join(", ")
+            )),
+            Err(problems) => problems
+                .first()
+                .map(|problem| format!("The stored Compose file cannot be compared with the services: {problem}")),
+        };
+        ProjectView { mismatch, ..self }
+    }
+
+    /// Whether [`Self::add_health_checks`] could find anything.
+    pub fn has_unhealthy_services(&self) -> bool {
+        self.services.iter().any(|service| !service.unhealthy_pods.is_empty())
+    }
+
+    /// Takes the output of failing health checks from the namespace's list of Events.
+    pub fn add_health_checks(&mut self, events: &Value) {
+        for service in &mut self.services {
+            let failures = elements(&events["items"]).filter(|event| {
+                event["reason"] == "Unhealthy"
+                    && service.unhealthy_pods.iter().any(|pod| event["involvedObject"]["name"] == **pod)
+            });
+            let last = failures.max_by_key(|event| text(&event["lastTimestamp"]));
+            service.health_check = last.map(|event| text(&event["message"]).to_owned());
+        }
+    }
+}
+
+fn unhealthy_pods(service: &progress::ServiceProgress) -> Vec<String> {
+    let unhealthy = service.containers.iter().filter(|container| container.state == ServiceStage::Started);
+    unhealthy.map(|container| container.name.clone()).collect()
 }
 
 fn last_lines(cluster: &ClusterState, service: &progress::ServiceProgress) -> Vec<String> {
@@ -381,6 +442,29 @@ volumes:
         assert_eq!(survival.verdicts[0].verdict, OutcomeView::Unknown, "free is not running");
         let lines = verdict::lines(&cluster);
         assert!(survival.verdicts.iter().all(|verdict| lines.contains(verdict.reason.as_ref().unwrap())), "{lines:?}");
+    }
+
+    #[test]
+    fn a_stored_file_that_differs_from_the_services_is_named() {
+        let file = "name: blog
+services:
+  db: {image: 'db:${TAG}', restart: always, environment: {PASSWORD: '${PASSWORD}'}}
+  web: {image: web, ports: ['${PORT}:80'], volumes: ['./site:/site']}
+";
+        let running = deployed(&ClusterState::new("blog"), file, "TAG=1\nPASSWORD=a\nPORT=81");
+        let mismatch = |file: &str, variables: &str| {
+            let cluster = running.with(deployed(&running, file, variables).record_secret().cloned());
+            rendered(&cluster, 3).with_mismatch(&cluster).mismatch
+        };
+        assert_eq!(mismatch(&format!("{file}# A remark."), "TAG=1\nPASSWORD=a\nPORT=81"), None);
+        for (variables, service) in [
+            ("TAG=2\nPASSWORD=a\nPORT=81", "db"),
+            ("TAG=1\nPASSWORD=b\nPORT=81", "db"),
+            ("TAG=1\nPASSWORD=a\nPORT=82", "web"),
+        ] {
+            let sentence = mismatch(file, variables).unwrap();
+            assert!(sentence.contains(&format!("deployed for {service}.")), "{variables}: {sentence}");
+        }
     }
 
     #[test]

@@ -44,6 +44,7 @@ pub fn routes() -> Vec<FeatureRoute<()>> {
         post("/skein/v1/page/parse", |(), _, call| json_reply(parse(call))),
         post("/skein/v1/page/print", |(), _, call| json_reply(print(call))),
         post("/skein/v1/page/project", |(), api, call| json_reply(project::serve(api, call))),
+        post("/skein/v1/page/projects", |(), api, call| json_reply(project::list(api, call))),
         post("/skein/v1/page/phone", |(), api, call| json_reply(phone::offer(api, call))),
         post("/skein/v1/page/sign-out", |(), api, call| json_reply(phone::sign_out(api, call))),
     ]

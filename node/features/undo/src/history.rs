@@ -13,7 +13,7 @@ use skein_api::http::Method;
 use skein_api::state::{ApiState, BufferedRequest, now_ms};
 use skein_api::writer::{ApiAddress, ApiWriter};
 use skein_crdt_state::{Kind, ObjectKey};
-use skein_history::report::{HistoryItem, ItemList, TrashedData, TrashedObject};
+use skein_history::report::{HistoryItem, ItemList, TrashedData, TrashedObject, TrashedProject};
 use skein_history::trash::{EMPTIED_KEY, EMPTIED_NAME};
 use skein_history::{History, ObjectHistory, ObjectName};
 use skein_kube::authorize::{AccessRequest, RequestUser};
@@ -222,7 +222,8 @@ impl HistoryView {
         }
         // A claim of which only its volume tells is listed for the sake of its data.
         let items = items.into_iter().map(|(_, item)| item).filter(|item| item.bytes > 0 || item.data.is_some());
-        json!(ItemList { items: items.collect(), warnings })
+        let items = Vec::from_iter(items);
+        json!({"projects": TrashedProject::from_items(&items), "items": items, "warnings": warnings})
     }
 }
 

@@ -30,16 +30,20 @@ pub(crate) async fn describe(
     for project in projects.await? {
         for release in &project.releases {
             if let Some(item) = items.iter_mut().find(|item| release.history_id.as_ref() == Some(&item.id)) {
-                (item.summary, item.tool) = (summary(&project, release), RELEASE_TOOL.to_owned());
+                (item.summary, item.tool) = (summary(&project, release, item), RELEASE_TOOL.to_owned());
             }
         }
     }
     Ok(())
 }
 
-/// Such as `shop, release 7: fix the cart; shop:1.4; failed`.
-fn summary(project: &ProjectReleases, release: &Release) -> String {
-    let parts = [release.description(), project.changed_images(release).join(", "), release.outcome.word().to_owned()];
-    let parts = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty()));
+/// Such as `shop, release 7: fix the cart; shop:1.4; failed`. A release without a message or a new image names its services instead.
+fn summary(project: &ProjectReleases, release: &Release, item: &HistoryItem) -> String {
+    let mut parts = vec![release.description(), project.changed_images(release).join(", ")];
+    parts.retain(|part| !part.is_empty());
+    if parts.is_empty() {
+        parts.extend(item.project.as_ref().map(|change| change.description.clone()));
+    }
+    parts.push(release.outcome.word().to_owned());
     format!("{}, release {}: {}", release.project, release.number, parts.join("; "))
 }

@@ -51,7 +51,7 @@ pub(crate) async fn serve(service: &Arc<UndoService>, call: &BufferedRequest) ->
     let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
     let request: UndoRequest = serde_json::from_slice(body).map_err(|error| {
         Status::bad_request(format!(
-            "an undo takes id, dryRun, partial, acceptStale, withData, neighbours and namespace, all optional: {error}"
+            "an undo takes id, dryRun, partial, acceptStale, withData, neighbours, namespace and version, all optional: {error}"
         ))
     })?;
     let id = RequestId::from_call(call, request.dry_run);
@@ -86,6 +86,10 @@ impl UndoRun {
 
     async fn run(mut self) -> Result<UndoResult, Status> {
         let (mut prepared, mut undone) = Box::pin(self.prepare()).await?;
+        if self.request.version.as_ref().is_some_and(|version| *version != undone.version) {
+            let message = "the undo's plan has changed since its preview, so nothing was changed; review it again";
+            return Err(Status::new(409, "Conflict", message));
+        }
         if !self.request.dry_run && !prepared.plan.terminating.is_empty() {
             self.await_deletions(&prepared.plan.terminating).await?;
             (prepared, undone) = Box::pin(self.prepare()).await?;

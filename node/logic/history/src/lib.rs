@@ -7,6 +7,7 @@
 //! 2. An undo is an ordinary write, so this crate only [plans](undo) it. What returns is the next incarnation of its name.
 //! 3. An undo compares values, not writes. So it can be repeated after an interruption, and follow the undo of a later operation.
 
+mod compose;
 pub mod conflicts;
 mod consequences;
 mod fields;

@@ -14,8 +14,10 @@
 use std::collections::BTreeMap;
 
 use skein_crdt_state::{LeafPath, Scalar};
+use skein_model::conflicts::{SourcePart, is_user_field};
 use skein_model::session::id_of;
 
+use crate::compose::{self, ProjectPart};
 use crate::object::{ObjectHistory, ObjectWrite, is_element, is_same};
 use crate::operation::Operation;
 use crate::partitions::AFTERMATH_MS;
@@ -125,7 +127,7 @@ impl History {
         let [local_values, remote_values] = [0, 1].map(|side| last_values(partition, object, side));
         let mut conflicts = Vec::new();
         for (path, local) in local_values {
-            if !is_listed(path) || is_element(path) {
+            if !is_listed(path) || is_element(path) || is_derived_from_file(object, path) {
                 continue;
             }
             let Some(&remote) = remote_values.get(path) else { continue };
@@ -139,7 +141,8 @@ impl History {
             let local_won = has_won(object, path, local, remote);
             let values =
                 [self.describe(object, path, local, local_won), self.describe(object, path, remote, !local_won)];
-            conflicts.push(MergeConflict { object_ref: (&object.name).into(), path: path.to_string(), values });
+            let (object_ref, title) = ((&object.name).into(), title_of(object, path));
+            conflicts.push(MergeConflict { object_ref, path: path.to_string(), title, values });
         }
         conflicts
     }
@@ -149,6 +152,23 @@ impl History {
         let value = written.value.map(|value| show(&object.name, path, value));
         SideValue { value, user, node: self.node(&node), stands: has_won }
     }
+}
+
+/// Whether a Compose project computes a field from its file, like a hash. The report has the conflict of the file instead.
+fn is_derived_from_file(object: &ObjectHistory, path: &str) -> bool {
+    match ProjectPart::from_object(object) {
+        Some(ProjectPart::Record) => SourcePart::at(path).is_none(),
+        Some(_) => !is_user_field(path),
+        None => false,
+    }
+}
+
+fn title_of(object: &ObjectHistory, path: &str) -> Option<String> {
+    let (subject, attribute) = (compose::subject(&object.name, &object.fields)?, compose::attribute(path));
+    if ProjectPart::from_object(object) == Some(ProjectPart::Record) {
+        return Some(format!("{attribute} of {subject}"));
+    }
+    Some(format!("{attribute} of {subject} in {}", object.name.namespace))
 }
 
 /// What one write did to one field.

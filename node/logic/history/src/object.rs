@@ -159,6 +159,17 @@ impl ObjectHistory {
         requested.or_else(|| self.deleted_ms.and_then(|_| marked()))
     }
 
+    /// The writes by which people deleted it without having seen another deletion. Each side of a partition may have one.
+    pub(crate) fn independent_deletions(&self) -> Vec<&ObjectWrite> {
+        let deletes = |write: &&ObjectWrite| {
+            write.sets(DELETION_TIMESTAMP).is_some()
+                || (self.deleted_ms.is_some() && write.sets(DELETION_NOTE).is_some())
+        };
+        let all = Vec::from_iter(self.writes.iter().filter(deletes));
+        let is_independent = |write: &&ObjectWrite| all.iter().all(|other| !self.follows(write, other));
+        all.iter().copied().filter(|write| write.session.is_some()).filter(is_independent).collect()
+    }
+
     /// Whether it is deleted, or being deleted.
     pub fn is_ending(&self) -> bool {
         self.deleted_ms.is_some() || self.fields.contains_key(DELETION_TIMESTAMP)

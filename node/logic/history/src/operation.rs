@@ -3,6 +3,9 @@
 //! Those are the contents of a namespace, the objects of a CustomResourceDefinition, the dependents of an owner, the claims and Secrets
 //! that an operator deleted before removing its finalizer, and the claims that a StatefulSet deleted in a scale-down.
 //! [`skein_model::session`] decides which writes are one command.
+//!
+//! If both sides of a partition delete an object, the deletion is a part of both operations. Otherwise one that replaces the object
+//! would seem to have created it, and its undo would delete it.
 
 mod cause;
 
@@ -178,10 +181,43 @@ pub(crate) fn from_objects(objects: &[ObjectHistory], cluster: &ClusterId) -> Ve
         let cause = scale_down_of(objects, root).or(root.deletion().map(|write| &root.writes[write]));
         let begun = cause.map_or_else(anonymous, Operation::from_write);
         note(begun, place, &|part| part.deletes = true);
+        for write in root.independent_deletions() {
+            note(Operation::from_write(write), place, &|part| part.deletes = true);
+        }
+    }
+    for place in 0..objects.len() {
+        for (creation, predecessor) in unrecorded_replacements(objects, place) {
+            note(Operation::from_write(creation), predecessor, &|part| part.deletes = true);
+        }
     }
     let mut all: Vec<Operation> = all.into_values().collect();
     all.sort_by(|a, b| (a.stamp, &a.id).cmp(&(b.stamp, &b.id)));
     all
+}
+
+/// The creations of an object that compete with one that replaced its predecessor, each with that predecessor's index. They are
+/// replacements too. Only their own side's trash has their deletions, and that side may be unreachable.
+fn unrecorded_replacements(objects: &[ObjectHistory], index: usize) -> Vec<(&ObjectWrite, usize)> {
+    let object = &objects[index];
+    let creations = object.writes.iter().filter(|write| write.is_creation && write.session.is_some());
+    if object.name.is_claim() || is_derived(&object.key) || creations.clone().count() < 2 {
+        return Vec::new();
+    }
+    let is_namesake = |other: &ObjectHistory| other.name == object.name && other.key.owner() == object.key.owner();
+    let Some(predecessor) = objects[..index].iter().rposition(is_namesake) else { return Vec::new() };
+    let deletions = Vec::from_iter(objects[predecessor].independent_deletions().into_iter().map(Operation::from_write));
+    let is_replacement = |creation: &ObjectWrite| {
+        let id = Operation::from_write(creation).id;
+        deletions.iter().any(|deletion| deletion.id == id)
+    };
+    if !creations.clone().any(is_replacement) {
+        return Vec::new();
+    }
+    let lacks_deletion = |creation: &&ObjectWrite| {
+        let node = Operation::from_write(creation).node;
+        deletions.iter().all(|deletion| deletion.node != node)
+    };
+    creations.filter(lacks_deletion).map(|creation| (creation, predecessor)).collect()
 }
 
 /// An operation's parts by name, each name's in the order of its incarnations.

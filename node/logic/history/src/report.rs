@@ -1,10 +1,10 @@
 //! What users are shown of a history. The API sends these types as JSON.
-//!
-//! In `skein trash -o json`, an item for a claim's data has the fields `uid`, `data.bytes` and `command`.
 
+pub(crate) mod projects;
 pub(crate) mod switches;
+mod trash;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::object::FieldEdit;
@@ -13,13 +13,13 @@ use skein_values::image::{OWN_TAGS, short_name};
 use skein_values::kind::SYSTEM_NAMESPACE;
 use skein_values::rank::RestoreRank;
 
+pub use self::projects::ProjectChange;
+pub use self::trash::{ProjectMembership, TrashedData, TrashedObject, TrashedProject};
 use crate::History;
 use crate::fields::FieldValues;
-use crate::kinds::{IMAGE_TAGS, ObjectName, SECRET, finality_reason};
-use crate::lineage::{ClaimLineage, notes_of};
+use crate::kinds::{IMAGE_TAGS, ObjectName, SECRET};
 use crate::object::{ObjectHistory, differences, is_element, is_visible};
 use crate::operation::{Operation, OperationPart, by_name};
-use crate::retained::reclaimed_from;
 
 /// The most characters of a value that are shown.
 const MAX_VALUE_CHARS: usize = 2000;
@@ -105,6 +105,9 @@ pub struct HistoryItem {
     /// Whether it only stops, starts, scales or restarts workloads, or changes what a Compose project notes about itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_switches: bool,
+    /// Set if it changed the services or the files of one Compose project, and nothing outside of that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<ProjectChange>,
     /// For the end of a partition, its report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge: Option<HealedPartition>,
@@ -125,48 +128,6 @@ pub struct FieldBlame {
     pub tool: String,
     /// When, in Unix milliseconds.
     pub time_ms: u64,
-}
-
-/// An object in the trash.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TrashedObject {
-    #[serde(flatten)]
-    pub object_ref: ObjectRef,
-    #[serde(default)]
-    pub uid: String,
-    /// The operation that deleted it.
-    pub operation: String,
-    /// Who did.
-    pub user: String,
-    /// When, in Unix milliseconds.
-    pub deleted_ms: u64,
-    /// When it leaves the trash at the latest.
-    pub until_ms: u64,
-    /// Its size, without a claim's data. It is 0 for a claim of which only its PersistentVolume tells.
-    pub bytes: usize,
-    /// Why it cannot return.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub missing: Option<String>,
-    /// A claim's data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub data: Option<TrashedData>,
-    /// The command that brings that back.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub command: Option<String>,
-}
-
-/// The data of a deleted claim.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TrashedData {
-    /// Where it is.
-    #[serde(rename = "machines")]
-    pub nodes: Vec<String>,
-    /// Its size.
-    pub bytes: u64,
-    /// When it is deleted at the latest, in Unix milliseconds.
-    pub until_ms: u64,
 }
 
 /// A request to undo.
@@ -190,6 +151,9 @@ pub struct UndoRequest {
     /// Without an id: takes the last operation in this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// If given, the undo changes nothing unless its plan still has this [`UndoResult::version`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 /// See [`UndoRequest::neighbours`].
@@ -207,8 +171,14 @@ pub enum NeighbourPolicy {
 #[serde(rename_all = "camelCase")]
 pub struct UndoResult {
     pub operation: HistoryItem,
+    /// Changes with the writes, and with the volumes that they end.
+    #[serde(default)]
+    pub version: String,
     /// The writes.
     pub steps: Vec<ObjectChange>,
+    /// What the writes do to services, volumes and Compose files, in sentences.
+    #[serde(default)]
+    pub outcomes: Vec<String>,
     /// What was changed since.
     pub left_alone: Vec<String>,
     /// What cannot return.
@@ -387,8 +357,11 @@ impl History {
             RestoreRank::Limit | RestoreRank::Admission => 5,
         });
         let visible = parts.into_iter().filter(|(object, _)| rights(object));
-        let changes: Vec<ObjectChange> = visible.filter_map(|(object, part)| change_of(object, part)).collect();
-        let (time_ms, summary) = (operation.stamp.millis(), summary(&changes));
+        let (objects, changes): (Vec<&ObjectHistory>, Vec<ObjectChange>) =
+            visible.filter_map(|(object, part)| Some((object, change_of(object, part)?))).unzip();
+        let project = ProjectChange::from_changes(operation, &objects, &changes);
+        let plain = project.as_ref().map(ProjectChange::summary).or_else(|| projects::for_node(&changes));
+        let (time_ms, summary) = (operation.stamp.millis(), plain.unwrap_or_else(|| summary(&changes)));
         (!changes.is_empty()).then(|| HistoryItem {
             id: operation.id.clone(),
             time: skein_values::time::rfc3339(time_ms),
@@ -403,6 +376,7 @@ impl History {
             only_switches: switches::only_switches(&changes),
             changes,
             undoes: operation.undoes.clone(),
+            project,
             merge: None,
         })
     }
@@ -454,60 +428,6 @@ impl History {
     pub fn has(&self, key: &ObjectKey) -> bool {
         self.objects.binary_search_by(|object| object.key.cmp(key)).is_ok()
     }
-
-    /// The trash, oldest first, without what has come back. A claim comes with the keys under which its data may be kept: its own, and
-    /// that of the claim whose data it was about to get.
-    pub fn trash(&self, rights: VisibilityCheck<'_>) -> Vec<(Vec<ObjectKey>, TrashedObject)> {
-        self.deleted(rights, false)
-    }
-
-    /// Like [`Self::trash`], but lists the deleted claims whose data has come back. Another node may still have a copy of that data.
-    pub fn returned_claims(&self, rights: VisibilityCheck<'_>) -> Vec<(Vec<ObjectKey>, TrashedObject)> {
-        self.deleted(&|object| object.name.is_claim() && rights(object), true)
-    }
-
-    fn deleted(&self, rights: VisibilityCheck<'_>, are_back: bool) -> Vec<(Vec<ObjectKey>, TrashedObject)> {
-        let lineage = ClaimLineage::from_objects(&self.objects, &self.context.cluster);
-        let mut returned: BTreeSet<(&ObjectName, &str)> = BTreeSet::new();
-        for object in &self.objects {
-            let creations = object.writes.iter().filter(|write| write.is_creation);
-            returned.extend(
-                creations.filter_map(|creation| Some((&object.name, creation.session.as_ref()?.undoes.as_deref()?))),
-            );
-        }
-        let mut all = Vec::new();
-        for operation in &self.operations {
-            let deleted =
-                operation.parts.iter().filter(|(_, part)| part.deletes).map(|(place, _)| &self.objects[*place]);
-            for object in deleted.filter(|object| rights(object)) {
-                let Some(deleted_ms) = object.deleted_ms else { continue };
-                let notes = Some(notes_of(object)).filter(|notes| object.name.is_claim() && notes.had_volume());
-                let is_back = match &notes {
-                    Some(_) => lineage.last_with_data_of(object).key != object.key,
-                    None => returned.contains(&(&object.name, operation.id.as_str())),
-                };
-                if is_back != are_back || finality_reason(&object.key).is_some() || reclaimed_from(object).is_some() {
-                    continue;
-                }
-                let trashed = TrashedObject {
-                    uid: object.key.uid(&self.context.cluster).to_string(),
-                    command: None,
-                    object_ref: (&object.name).into(),
-                    operation: operation.id.clone(),
-                    user: operation.user.clone(),
-                    deleted_ms,
-                    until_ms: self.until_ms(&object.key, deleted_ms),
-                    bytes: object.bytes,
-                    missing: object.incomplete_reason(&object.fields),
-                    data: None,
-                };
-                let keys =
-                    notes.into_iter().flat_map(|notes| [Some(notes.key), notes.revived.map(|source| source.from)]);
-                all.push((keys.flatten().collect(), trashed));
-            }
-        }
-        all
-    }
 }
 
 /// What a step does.
@@ -555,6 +475,9 @@ pub struct MergeConflict {
     pub object_ref: ObjectRef,
     /// The field.
     pub path: String,
+    /// In a Compose project, the field as its file names it, such as `image of service web in shop`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
     /// Each side's last value.
     pub values: [SideValue; 2],
 }

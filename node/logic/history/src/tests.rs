@@ -19,6 +19,7 @@ use crate::undo::{UndoPlan, rewrite_uids};
 use crate::{History, HistoryGaps, HistorySnapshot, ObjectName, RetentionPolicy, SessionInfo, Trash, TrashTime};
 
 mod claims;
+mod compose;
 mod conflicts;
 mod data;
 mod deletions;
@@ -132,7 +133,8 @@ impl Machine {
                 .edits(&custom::CustomWrite { old, new, stored: new, has_status: true, ends_conflicts: true })
                 .unwrap()
         } else {
-            let layout = ListLayout::new(1, [(Kind::new("Deployment.apps"), "spec.env", &["name"][..])]);
+            let lists = [("Deployment.apps", "spec.env"), ("Job.batch", "spec.template.spec.env")];
+            let layout = ListLayout::new(1, lists.map(|(kind, path)| (Kind::new(kind), path, &["name"][..])));
             let layout = layout.with_external_values([(Kind::new("Secret"), "data")]);
             let leaves = object.map_or_else(BTreeMap::new, |object| object.leaves().clone());
             let flat = |value: &Value| layout.flatten(&name.kind, value, &leaves).unwrap();

@@ -22,7 +22,6 @@
 //! side with the majority. The plan lists every volume that it would delete, with its size.
 
 mod claims;
-mod compose;
 mod data;
 mod data_notes;
 mod definitions;
@@ -33,9 +32,11 @@ mod json;
 mod left_alone;
 mod neighbours;
 mod order;
+mod outcomes;
 mod pods;
 pub(crate) mod references;
 mod releases;
+mod sources;
 mod step;
 mod take;
 mod updates;
@@ -59,6 +60,7 @@ pub use self::pods::FINISHED_NOTE;
 pub use self::step::UndoStep;
 pub(crate) use self::take::APPLIED_NOTES;
 pub use self::take::{TargetState, TargetStates};
+use crate::compose::is_of_compose;
 use crate::fields::{DELETION_TIMESTAMP, FieldValues, set};
 use crate::kinds::{NAMESPACE, ObjectName, SECRET, finality_reason, immutability_reason, is_derived};
 use crate::lineage::ClaimLineage;
@@ -224,6 +226,7 @@ impl History {
 
     fn planner<'a>(&'a self, operation: &'a Operation) -> UndoPlanner<'a> {
         let mut planner = UndoPlanner::new(self, operation);
+        let has_only_pods = self.objects_of(operation).all(|object| is_derived(&object.key));
         for (name, parts) in by_name(operation, &self.objects) {
             let Some(effect) =
                 NetEffect::from_parts(&parts).filter(|net_effect| net_effect.existed || net_effect.remains)
@@ -232,7 +235,8 @@ impl History {
             };
             let key = &effect.first.key;
             match if effect.existed && effect.remains { immutability_reason(key) } else { finality_reason(key) } {
-                // The workload has made its successor already.
+                // The workload has made its successor already, so an undo that does anything else is complete without it.
+                Some(_) if is_derived(key) && !has_only_pods => {}
                 Some(reason) if is_derived(key) => planner.plan.leave(name, format!("{name}: {reason}")),
                 Some(reason) => planner.plan.missing.push(format!("{name} cannot be undone: {reason}")),
                 None => planner.name(name, &effect),
@@ -324,8 +328,13 @@ impl<'a> UndoPlanner<'a> {
     }
 
     /// A Job's template cannot be changed, so one that the operation has replaced is replaced again.
-    fn replace_job(&mut self, effect: &NetEffect<'_>, current: &ObjectHistory) {
-        if current.key == effect.last.key {
+    fn replace_job(&mut self, effect: &NetEffect<'a>, current: &ObjectHistory) {
+        let is_merged = current.writes.iter().filter(|write| write.is_creation).count() > 1;
+        let is_edit = effect.edits.iter().any(|edit| &*edit.path == updates::COMPOSE_HASH);
+        if is_of_compose(current) && is_edit && (current.key != effect.last.key || is_merged) {
+            // Each edit and each restart replaces a service's Job. Its fields are put back one by one, like a Deployment's.
+            self.plan_again(effect, effect.first, current);
+        } else if current.key == effect.last.key {
             self.create(effect);
             let created = self.plan.steps.last_mut().filter(|step| step.name == current.name);
             created.into_iter().for_each(|step| step.replaces = Some(current.key.clone()));
@@ -433,6 +442,8 @@ impl<'a> UndoPlanner<'a> {
     }
 
     fn finish(mut self) -> UndoPlan {
+        self.keep_edited_sources();
+        self.bring_needed_secrets();
         self.hold_images();
         self.mark_directories();
         self.keep_later_revisions();
@@ -444,6 +455,7 @@ impl<'a> UndoPlanner<'a> {
         self.warn_of_deleted_volumes();
         self.warn_of_later_data();
         self.warn_of_running_pods();
+        self.warn_of_mismatched_sources();
         let has_deletions = self.operation.parts.values().any(|part| part.deletes);
         if has_deletions && self.history.may_lack_part_of(self.operation) {
             self.plan.missing.push("the trash has already dropped a part of what was deleted then".to_owned());

@@ -1,5 +1,7 @@
 //! What the steps of `up` would do, in sentences, for `--dry-run`.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::release::is_task;
@@ -20,6 +22,14 @@ pub fn preview(cluster: &ClusterState, steps: &[PlanStep]) -> Vec<String> {
     lines.extend(has_other_changes.then(|| "Would update the project's stored files, ports or networks.".to_owned()));
     lines.extend(lines.is_empty().then(|| "Nothing would change.".to_owned()));
     lines
+}
+
+/// The stopped services that these steps start.
+pub fn resumed_services(cluster: &ClusterState, steps: &[PlanStep]) -> BTreeSet<String> {
+    let is_stopped_now = |service: &String| {
+        cluster.workloads().any(|workload| is_stopped(workload) && summary_of(workload).services.contains(service))
+    };
+    services_in(steps).into_iter().filter(is_stopped_now).collect()
 }
 
 /// Like [`preview`], for a rollback, which runs no task.

@@ -13,6 +13,7 @@ mod checks;
 mod claims;
 mod copies;
 mod hosts;
+mod mismatch;
 mod no_recreate;
 mod objects;
 mod record;
@@ -23,6 +24,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+pub use self::mismatch::mismatched_services;
 pub(super) use self::objects::hold_back;
 pub use self::record::record;
 pub(crate) use self::removal::has_text;
@@ -122,6 +124,7 @@ pub fn up(
     planner.check_hosts(&translation, &deployed);
     planner.watch_copies(&translation, &deployed);
     planner.drop_renewed(&translation);
+    planner.warn_of_abandoned_volumes(&translation);
 
     // These checks depend on which workloads the steps start.
     planner.check_docker(&served, &record, files);

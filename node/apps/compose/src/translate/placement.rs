@@ -103,7 +103,13 @@ impl Translator<'_> {
             for (reason, node) in &pod.ties {
                 match (node.as_ref().or(self.setting.record.home.as_ref()), &found) {
                     (None, _) => {
-                        self.error(&path, format!("{reason} must be on one machine; say which with --home MACHINE"));
+                        // Only the dashboard deploys a project that has no home from its stored source.
+                        let advice = if self.files.is_stored_source() {
+                            "choose it under “Machine for bind mounts”"
+                        } else {
+                            "say which with --home MACHINE"
+                        };
+                        self.error(&path, format!("{reason} must be on one machine; {advice}"));
                     }
                     (Some(one), Some(other)) if one != other => {
                         self.error(&path, format!("{reason} is on {one}, but it must run on {other} too; change one"));

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::json;
 use skein_api::access::authenticate::{ADMIN, ROOT};
 use skein_api::state::now_ms;
 use skein_crdt_state::{LeafEdit, ObjectKey, Scalar};
-use skein_history::report::{HistoryItem, NeighbourPolicy, UndoRequest, UndoResult};
+use skein_history::report::{EndedVolume, HistoryItem, NeighbourPolicy, ObjectChange, UndoRequest, UndoResult};
 use skein_history::undo::{DataSource, LeftAlone, UndoAction, UndoPlan, UndoStep};
 use skein_history::{ObjectHistory, ObjectName, Operation};
 use skein_images::{ClusterTag, PreviousImages};
@@ -15,6 +16,7 @@ use skein_kube::query::Query;
 use skein_kube::resource::NAMESPACES;
 use skein_kube::status::Status;
 use skein_model::objects::volume_claim::snapshots::bar_other_templates;
+use skein_model::session::id_of;
 use skein_values::rank::RestoreRank;
 
 use super::{ApiLocation as _, UndoRun, claim_of};
@@ -74,6 +76,11 @@ impl UndoSubject<'_> {
         }
         notes
     }
+}
+
+fn plan_version(steps: &[ObjectChange], volumes: &[EndedVolume]) -> String {
+    let uids = Vec::from_iter(volumes.iter().map(|volume| &volume.uid));
+    id_of(json!([steps, uids]).to_string().as_bytes())
 }
 
 impl UndoRun {
@@ -179,10 +186,14 @@ impl UndoRun {
         let returning = plan.steps.iter().filter(|step| step.brings_claim());
         let makers = returning.map(|step| (step.name.clone(), view.history.makers_of(&step.name))).collect();
         let data_notes = subject.data_notes(&view, &mut plan);
+        let earlier = if subject.item.only_switches { "its state" } else { "the version" };
+        let steps = Vec::from_iter(plan.steps.iter().map(ObjectChange::from));
         let undone = UndoResult {
+            version: plan_version(&steps, &volumes),
+            outcomes: plan.outcomes(&format!("goes back to {earlier} from before this operation")),
             snapshots: view.history.earlier_data(subject.operation, &plan),
             operation: subject.item,
-            steps: plan.steps.iter().map(Into::into).collect(),
+            steps,
             left_alone: plan.left_alone_messages(),
             missing: plan.missing.clone(),
             warnings,

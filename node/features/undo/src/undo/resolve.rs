@@ -222,7 +222,10 @@ impl ConflictFacts {
             };
             let lost = side.changes.iter().filter(|change| !change.in_force && !returns(change));
             notes.extend(lost.map(|side_change| {
-                format!("give up what {nodes} did to {}: {}", side_change.object_ref, side_change.what)
+                let SideChange { subject, object_ref, what, .. } = side_change;
+                let subject =
+                    subject.as_ref().map_or_else(|| object_ref.to_string(), |subject| format!("the {subject}"));
+                format!("give up what {nodes} did to {subject}: {what}")
             }));
         }
         notes
@@ -316,7 +319,9 @@ impl UndoRun {
         let (restarts, bare_pods) = self.check_pods(&view, &mut plan).await?;
         let returning = plan.steps.iter().filter(|step| step.brings_claim());
         let makers = returning.map(|step| (step.name.clone(), view.history.makers_of(&step.name))).collect();
+        let source = chosen.map(|side| format!("version from {}", facts.report.sides[side].nodes.join(", ")));
         let resolved = ResolutionResult {
+            outcomes: plan.outcomes(&format!("switches to the {}", source.as_deref().unwrap_or("merged version"))),
             conflict: facts.report.clone(),
             taken: facts.side.map_or_else(Vec::new, |side| facts.report.sides[side].nodes.clone()),
             operation: self.session.id.clone(),

@@ -12,6 +12,7 @@ use skein_primitives::NodeId;
 
 use super::resolve::NOT_KEPT_REASON;
 use super::{ApplicationConflict, ConflictSide, ContestedObject, DiscardedWork};
+use crate::compose;
 use crate::kinds::ObjectName;
 use crate::report::{EndedVolume, ObjectChange, ObjectRef};
 
@@ -44,6 +45,9 @@ pub struct SideReport {
 pub struct SideChange {
     #[serde(flatten)]
     pub object_ref: ObjectRef,
+    /// In a Compose project, the object as its file names it, such as `service web`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// What it did, such as `set spec.replicas to 3`.
     pub what: String,
     /// Empty if that is unknown.
@@ -95,6 +99,9 @@ pub struct ResolutionResult {
     /// The id that `undo` takes.
     pub operation: String,
     pub steps: Vec<ObjectChange>,
+    /// What the steps do to services, volumes and Compose files, in sentences.
+    #[serde(default)]
+    pub outcomes: Vec<String>,
     /// The volumes whose claims it deletes.
     pub volumes: Vec<EndedVolume>,
     pub restarts: Vec<ObjectRef>,
@@ -134,8 +141,16 @@ impl ContestedObject {
         SourcePart::at(&field.path)
     }
 
+    /// See [`SideChange::subject`].
+    fn subject(&self, store: &Store) -> Option<String> {
+        let leaves = store.object(&self.key)?.leaves().iter().filter(|(path, _)| path.starts_with("metadata."));
+        compose::subject(&self.name, &leaves.map(|(path, leaf)| (path.clone(), leaf.value.clone())).collect())
+    }
+
     fn finding(&self, store: &Store, discard: &DiscardedWork) -> Option<String> {
-        let (name, node_name) = (&self.name, |node| machine(store, node));
+        let (subject, node_name) = (self.subject(store), |node| machine(store, node));
+        let name = subject.as_ref().map_or_else(|| self.name.to_string(), |subject| format!("The {subject}"));
+        let field_name = |path: &str| field_name(subject.as_deref(), path);
         Some(match discard {
             DiscardedWork::Value(_) if self.helm_revision().is_some() => {
                 format!("Helm's revision {} was written on both sides.", self.helm_revision()?)
@@ -150,21 +165,21 @@ impl ContestedObject {
                     Some(part) => format!(
                         "The stored {part} is from {kept}, not from {lost}. The next deploy removes the changes that it lacks."
                     ),
-                    None => format!("{name} has {} from {kept}, not from {lost}.", field.path),
+                    None => format!("{name} has {} from {kept}, not from {lost}.", field_name(&field.path)),
                 }
             }
             DiscardedWork::Overruled(node, OverruledChange::Removal { path, .. }) => {
-                format!("{name} still has {path}, which was removed on {}.", node_name(node))
+                format!("{name} still has {}, which was removed on {}.", field_name(path), node_name(node))
             }
             DiscardedWork::Overruled(node, OverruledChange::Edit { element }) => {
-                format!("{name} no longer has {element}, which was edited on {}.", node_name(node))
+                format!("{name} no longer has {}, which was edited on {}.", field_name(element), node_name(node))
             }
             DiscardedWork::Invalid(reason) => format!("{name} is invalid after a merge: {reason}."),
             DiscardedWork::Repaired(repair) => {
                 format!("{name} was invalid after a merge, and is repaired: {}.", repair.reason)
             }
             DiscardedWork::Dir(node) => {
-                format!("{} has files of the claim {} that its pods do not see.", node_name(node), name.name)
+                format!("{} has files of the claim {} that its pods do not see.", node_name(node), self.name.name)
             }
             DiscardedWork::Deleted { holder, deleter } => {
                 let place = deleter.as_ref().map_or_else(String::new, |deleter| format!(" on {}", node_name(deleter)));
@@ -215,8 +230,11 @@ impl ApplicationConflict {
     pub fn changes(&self, store: &Store, side: &ConflictSide, object: &ContestedObject) -> Vec<SideChange> {
         let saved = self.versions(side, &object.key).last();
         let author = saved.and_then(|saved| saved.summary.author.as_ref());
+        let subject = object.subject(store).or_else(|| compose::subject(&object.name, &saved?.fields(store)?));
+        let field_name = |path: &str| field_name(subject.as_deref(), path);
         let change = |description: String, in_force| SideChange {
             object_ref: (&object.name).into(),
+            subject: subject.clone(),
             what: description,
             user: author.map_or_else(String::new, |author| author.user.clone()),
             tool: author.map_or_else(String::new, |author| author.manager.clone()),
@@ -229,10 +247,10 @@ impl ApplicationConflict {
             match discard {
                 DiscardedWork::Value(field) => changes.extend(self.value_change(store, side, object, field)),
                 DiscardedWork::Overruled(node, OverruledChange::Removal { path, .. }) if is_on_side(node) => {
-                    changes.push(change(format!("removed {path}"), false));
+                    changes.push(change(format!("removed {}", field_name(path)), false));
                 }
                 DiscardedWork::Overruled(node, OverruledChange::Edit { element }) if is_on_side(node) => {
-                    changes.push(change(format!("edited {element}"), false));
+                    changes.push(change(format!("edited {}", field_name(element)), false));
                 }
                 DiscardedWork::Repaired(repair) => {
                     let parts = saved.and_then(|saved| compare_parts(store, saved, &repair.parts));
@@ -264,16 +282,20 @@ impl ApplicationConflict {
         let is_local = |value: &&ValueWrite| self.has_write(side, &object.key, value.write, &value.node);
         let lost = field.lost.iter().find(is_local);
         let value = lost.or(Some(&field.kept).filter(is_local))?;
+        let subject = object.subject(store);
+        let name = field_name(subject.as_deref(), &field.path);
         let description = match object.helm_revision() {
             Some(revision) if &*field.path == crate::helm::RECORD => format!("wrote Helm's revision {revision}"),
             Some(_) => return None,
             None => match object.source_part(store, field) {
                 Some(part) => format!("changed the {}", part.name()),
-                None => format!("set {} to {}", field.path, value.value),
+                None if subject.is_some() && compose::is_reference(&field.path) => format!("changed {name}"),
+                None => format!("set {name} to {}", value.value),
             },
         };
         Some(SideChange {
             object_ref: (&ObjectName::from_key(&object.key)).into(),
+            subject,
             what: description,
             user: value.user.clone(),
             tool: value.manager.clone(),
@@ -290,6 +312,11 @@ impl ConflictSide {
         names.sort();
         names
     }
+}
+
+/// A field as the Compose file names it, if its object has a `subject` there.
+fn field_name(subject: Option<&str>, path: &str) -> String {
+    subject.map_or_else(|| path.to_owned(), |_| compose::attribute(path))
 }
 
 /// Whether the object still has each part as a saved version had it.

@@ -20,9 +20,9 @@ use skein_model::objects::volume_claim::snapshots::project::{self, WritableVolum
 use skein_values::compose::{PROXY_LABEL, SHARED_NETWORK_PREFIX};
 use skein_values::user::USER_LABEL;
 
-use super::compose::is_of_compose;
 use super::updates::UpdatedWorkload;
 use super::{DataSource, UndoPlan};
+use crate::compose::is_of_compose;
 use crate::kinds::NAMESPACE;
 use crate::paused_writers::{self, BEFORE_SNAPSHOT_ANNOTATION, PausedWriters, STOP};
 use crate::report::{UndoAction, VisibilityCheck};

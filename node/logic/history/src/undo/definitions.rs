@@ -16,10 +16,10 @@ use skein_crdt_state::{Scalar, layout};
 use skein_model::objects::volume_claim::snapshots::project;
 use skein_values::rank::RestoreRank;
 
-use super::compose::is_of_compose;
 use super::references::References;
 use super::updates::UpdatedWorkload;
 use super::{APPLIED_NOTES, NetEffect, UndoPlanner, releases};
+use crate::compose::is_of_compose;
 use crate::fields::FieldValues;
 use crate::kinds::{finality_reason, is_derived};
 use crate::object::{differences, is_owner_reference, is_visible};

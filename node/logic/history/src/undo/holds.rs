@@ -6,10 +6,10 @@ use skein_crdt_state::{LeafPath, Scalar, layout, path};
 use skein_values::compose::{CONTENT_ID_PREFIX, HOLDS_ANNOTATION, ServiceVersion, UpdateHold, UpdateHolds};
 use skein_values::json::elements;
 
-use super::compose::record_of;
 use super::updates::UpdatedWorkload;
 use super::{UndoPlanner, UndoStep, main_manager};
 use crate::ObjectHistory;
+use crate::compose::record_of;
 use crate::fields::{FieldValues, set};
 use crate::object::text_of;
 use crate::report::UndoAction;

@@ -26,8 +26,8 @@ pub(super) use skein_values::compose::COMPOSE_RECORD;
 use skein_values::rank::RestoreRank;
 use skein_values::user::USER_LABEL;
 
-use super::compose::record_of;
 use super::{UndoPlan, UndoPlanner, UndoStep};
+use crate::compose::record_of;
 use crate::fields::{DELETION_TIMESTAMP, FieldValues};
 use crate::kinds::{CLAIM, ObjectName, SECRET, is_derived};
 use crate::object::{differences, is_visible};

@@ -17,9 +17,9 @@ use skein_model::objects::volume_claim::snapshots::project::{self, WorkloadLinks
 use skein_model::objects::volume_claim::snapshots::{ClaimSnapshot, TemplateUpdate, directories};
 use skein_values::compose::{CONTENT_ID_PREFIX, UPDATE_TASK_ANNOTATION};
 
-use super::compose::{is_of_compose, record_of};
 use super::pods::has_key;
 use super::{NetEffect, UndoPlanner, UndoStep, main_manager};
+use crate::compose::{is_of_compose, record_of};
 use crate::fields::{FieldValues, set};
 use crate::object::{differences, is_same, is_visible};
 use crate::operation::by_name;
@@ -27,7 +27,7 @@ use crate::report::UndoAction;
 use crate::{History, ObjectHistory, ObjectName, Operation};
 
 /// By this `compose up` sees whether a template is what the files say.
-const COMPOSE_HASH: &str = "spec.template.metadata.annotations[\"compose.skein.dev/hash\"]";
+pub(super) const COMPOSE_HASH: &str = "spec.template.metadata.annotations[\"compose.skein.dev/hash\"]";
 /// The ends of the paths that only repeat what other fields say, and so change with each edit.
 const SUMMARIES: [&str; 3] =
     ["compose.skein.dev/hash\"]", "compose.skein.dev/summary\"]", "/last-applied-configuration\"]"];

@@ -188,6 +188,33 @@ impl UpPlanner<'_> {
         self.steps.extend(replaced);
     }
 
+    /// Warns if the steps create a named volume while the services give up another. As in Docker, a renamed volume starts empty.
+    pub(super) fn warn_of_abandoned_volumes(&mut self, translation: &Translation) {
+        let is_named = |claim: &&Value| annotation(claim, VOLUME).is_some_and(|volume| !volume.contains(':'));
+        let desired: BTreeSet<&str> = translation.objects.iter().flat_map(claims_of).collect();
+        // While the project is down, nothing tells the volumes of inactive profiles from those that were given up.
+        let is_down = self.cluster.is_empty() && self.project.inactive.is_empty();
+        let replaced = Vec::from_iter(self.cluster.workloads().filter(|stored| self.is_written(stored)));
+        let was_used = |name: &str| is_down || replaced.iter().copied().flat_map(claims_of).any(|used| used == name);
+        let stored = self.cluster.own_objects().filter(|object| object["kind"] == CLAIM).filter(is_named).map(name_of);
+        let abandoned = Vec::from_iter(stored.filter(|name| !desired.contains(name) && was_used(name))).join(", ");
+        if abandoned.is_empty() {
+            return;
+        }
+        for step in &self.steps {
+            if let PlanStep::Apply(claim) = step
+                && claim["kind"] == CLAIM
+                && is_named(&claim)
+                && annotation(claim, IMPORTING).is_none()
+            {
+                self.report.warn(Problem::plain(format!(
+                    "the new volume {} starts empty; the data stays in {abandoned}, which no service mounts any more",
+                    name_of(claim)
+                )));
+            }
+        }
+    }
+
     /// Files in volumes without a name must not be left behind without a word.
     pub(super) fn check_unnamed(&mut self, translation: &Translation, old: Option<&ProjectRecord>) {
         let is_new = |claim: &&Value| claim["kind"] == CLAIM && self.cluster.find(CLAIM, name_of(claim)).is_none();

@@ -139,7 +139,7 @@ fn is_headless(service: &Value) -> bool {
     service["spec"]["clusterIP"] == "None"
 }
 
-fn has_same_pods(stored: &Value, desired: &Value) -> bool {
+pub(super) fn has_same_pods(stored: &Value, desired: &Value) -> bool {
     is_same_pod(stored.template(), desired.template()) && fingerprint(stored) == fingerprint(desired)
 }
 
@@ -162,7 +162,7 @@ pub(in crate::plan) fn hold_back(workload: &mut Value) {
 }
 
 /// Whether a stored object still says all that was applied. The API adds defaults, drops zeros, and rewrites quantities.
-fn covers(stored: &Value, desired: &Value) -> bool {
+pub(super) fn covers(stored: &Value, desired: &Value) -> bool {
     match desired {
         Value::Object(map) => map
             .iter()

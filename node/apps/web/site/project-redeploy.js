@@ -1,4 +1,4 @@
-// Gives a Compose project a virtual IP, like `skein compose up -d --address`, by redeploying its stored source.
+// Redeploys a Compose project's stored source: to start a project that is down, or to give it a virtual IP as `up --address` does.
 
 import { encoded, request } from './api.js';
 import { tell, tellProgress } from './dialogs.js';
@@ -6,6 +6,7 @@ import { planSummary } from './deploy.js';
 import { h } from './dom.js';
 import { notes } from './parts.js';
 import { carryOut, composePlan, preview } from './plan.js';
+import { report } from './project-actions.js';
 import { readSource } from './project-edit.js';
 import { confirm, field, messageOf, prepare, until } from './task.js';
 
@@ -15,20 +16,44 @@ const ADDRESS_TIMEOUT_MS = 30_000;
  * @param {string} namespace
  * @param {import('./project.js').Origin} origin
  */
-export async function setVirtualIp(namespace, { name, home, ignore }) {
+export async function startProject(namespace, origin) {
+  const planned = await prepare(`Start ${namespace}`, () => planRedeploy(namespace, origin));
+  if (!planned) return;
+  const { plan, rows } = planned;
+  const content = h('div.wide', {}, planSummary(rows), notes(plan.warnings));
+  if (!(await confirm({ title: `Start ${namespace}?`, lines: ['This deploys its stored Compose file.'], content, yes: 'Start' }))) return;
+  try {
+    report(`Started ${namespace}.`, await carryOut(plan, tellProgress));
+  } catch (error) {
+    tell(messageOf(error), { failed: true });
+  }
+}
+
+/**
+ * @param {string} namespace
+ * @param {import('./project.js').Origin} origin
+ * @param {string} [address]
+ */
+async function planRedeploy(namespace, { name, home, ignore }, address = '') {
+  const plan = await composePlan({ ...(await readSource(namespace)), isEdit: true, project: name, home: home ?? '', ignore, address });
+  /** @type {{ name: string, error?: string }[]} */
+  const rows = await preview(plan);
+  const rejected = rows.find(({ error }) => error);
+  if (rejected) throw new Error(rejected.error);
+  return { plan, rows };
+}
+
+/**
+ * @param {string} namespace
+ * @param {import('./project.js').Origin} origin
+ */
+export async function setVirtualIp(namespace, origin) {
   const title = `Virtual IP of ${namespace}`;
   const { input, row } = field('Free IPv4 address on the LAN, or “none”', { required: true, placeholder: '192.168.1.240' });
   const lines = ['A virtual IP moves to another machine when one fails. Choose an address outside of your router’s DHCP range.'];
   if (!(await confirm({ title, lines, content: row, yes: 'Preview' }))) return;
   const address = input.value.trim();
-  const planned = await prepare(title, async () => {
-    const plan = await composePlan({ ...(await readSource(namespace)), isEdit: true, project: name, home: home ?? '', ignore, address });
-    /** @type {{ name: string, error?: string }[]} */
-    const rows = await preview(plan);
-    const rejected = rows.find(({ error }) => error);
-    if (rejected) throw new Error(rejected.error);
-    return { plan, rows };
-  });
+  const planned = await prepare(title, () => planRedeploy(namespace, origin, address));
   if (!planned) return;
   const { plan, rows } = planned;
   const outcome = address === 'none' ? `${namespace} has no virtual IP of its own.` : `${namespace} has the virtual IP ${address}.`;
@@ -40,7 +65,7 @@ export async function setVirtualIp(namespace, { name, home, ignore }) {
   try {
     const warnings = await carryOut(plan, tellProgress);
     if (address !== 'none') await awaitAddress(namespace, address);
-    tell([outcome, ...warnings.map(warning => `Warning: ${warning}`)].join(' '), { stays: warnings.length > 0 });
+    report(outcome, warnings);
   } catch (error) {
     tell(messageOf(error), { failed: true });
   }
