@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::Path;
 
 use serde_json::json;
-use skein_status::notify::{AddTargetRequest, MAX_URL_BYTES, NotifyTarget, TargetSummary};
+use skein_status::notify::{AddTargetRequest, MAX_URL_BYTES, NotifyTarget, TEST_FAILED_CODE, TargetSummary};
 
 use crate::args::notify::NotifyCommand;
 use crate::client::{Client, ClientError};
@@ -28,7 +28,12 @@ pub(crate) async fn run(client: Client, command: NotifyCommand) -> Result<(), Co
             let url = url.filter(|url| url != "-").map_or_else(|| read_url(file.as_deref()), Ok)?;
             NotifyTarget::new(&url, format).map_err(CommandError::usage)?;
             let tested = if no_test { "" } else { after_test(&url) };
-            let added = request(&client, AddTargetRequest::Add { url, format, test: !no_test }).await?;
+            let added = match send(&client, AddTargetRequest::Add { url, format, test: !no_test }).await {
+                Err(error @ ClientError::Rejected { code: TEST_FAILED_CODE, .. }) => {
+                    return Err(CommandError::new(error).next("to add it untested, use --no-test"));
+                }
+                added => added?,
+            };
             added
                 .iter()
                 .map(|target| {
@@ -75,15 +80,19 @@ async fn test(client: &Client, id: Option<String>) -> Result<(), CommandError> {
 }
 
 async fn request(client: &Client, request: AddTargetRequest) -> Result<Vec<TargetSummary>, CommandError> {
+    Ok(send(client, request).await?)
+}
+
+async fn send(client: &Client, request: AddTargetRequest) -> Result<Vec<TargetSummary>, ClientError> {
     let body = json!(request);
-    Ok(serde_json::from_value(client.post("/skein/v1/notify", &body).await?).map_err(ClientError::OtherVersion)?)
+    serde_json::from_value(client.post("/skein/v1/notify", &body).await?).map_err(ClientError::OtherVersion)
 }
 
 fn table(targets: Vec<TargetSummary>, well: &str) -> Vec<String> {
     let mut table = Table::new(&["ID", "HOST", "FORMAT", "STATE"]);
     for target in targets {
         let state = target.failure.map_or_else(|| well.to_owned(), |reason| format!("fails: {reason}"));
-        table.rows.push(vec![target.id, target.host, target.format, state]);
+        table.rows.push(vec![target.id, target.host + &target.hint, target.format, state]);
     }
     table.lines()
 }

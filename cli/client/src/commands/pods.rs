@@ -141,6 +141,7 @@ mod tests {
             state: HealthState::Ok,
             word: String::new(),
             restarts: 0,
+            probe_output: None,
         };
         let object = ObjectRef { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: String::new() };
         WorkloadStatus {

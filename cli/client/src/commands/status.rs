@@ -156,7 +156,8 @@ pub fn about_sites(status: &ClusterStatus) -> impl Iterator<Item = &Issue> {
 pub(super) fn paragraph(issue: &Issue) -> Vec<String> {
     let mut lines = vec![String::new(), format!("{}: {}", level_word(issue), issue.title)];
     let command = Some(&issue.command).filter(|command| !command.is_empty()).map(|command| format!("$ {command}"));
-    let more = [issue.detail.clone(), issue.advice.clone()].into_iter().chain(command);
+    let output = issue.probe_output.iter().flat_map(|output| output.lines()).map(|line| format!("| {line}"));
+    let more = std::iter::once(issue.detail.clone()).chain(output).chain([issue.advice.clone()]).chain(command);
     lines.extend(more.filter(|text| !text.is_empty()).map(|text| format!("  {text}")));
     lines
 }
@@ -243,6 +244,7 @@ mod tests {
             state,
             word: String::new(),
             restarts: 0,
+            probe_output: None,
         };
         let (pods, word) = (vec![pod("h2", HealthState::Gone), pod("h1", HealthState::Ok)], "ready".to_owned());
         let object = ObjectRef::default();

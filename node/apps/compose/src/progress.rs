@@ -34,7 +34,7 @@ const MAX_CRASH_RESTARTS: u64 = 8;
 /// How long a busy node may take to call a container without a health check ready, in seconds.
 const IMAGE_CHECK_LOOKUP_S: u64 = 10;
 /// How many seconds a container without a health check must run before `up --wait` trusts it.
-const SETTLE_S: u64 = 5;
+const SETTLE_S: u64 = skein_status::rollout::SETTLE_TIME.as_secs();
 /// How long `up` waits beyond a health check's own limit. That limit leaves out the time that the engine takes to start the check,
 /// and the result's way from another machine, which on a busy one are longer than a check of a second or two.
 const HEALTH_REPORT_DELAY_S: u64 = 10;

@@ -125,10 +125,16 @@ pub struct Issue {
     pub object_ref: Option<ObjectRef>,
     /// The pod that shows it.
     pub pod: Option<String>,
+    /// The names of the nodes that it is about, if it has no single object.
+    #[serde(rename = "machines", default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
     /// What is wrong.
     pub title: String,
     /// Why.
     pub detail: String,
+    /// The output of the pod's failed probe. An application wrote it, so alerts leave it out.
+    #[serde(rename = "probeOutput", default, skip_serializing_if = "Option::is_none")]
+    pub probe_output: Option<String>,
     /// What to do.
     pub advice: String,
     /// The next step.

@@ -6,6 +6,7 @@ mod backups;
 mod capacity;
 mod causes;
 mod checkup;
+mod claims;
 mod clones;
 mod credentials;
 mod custom;
@@ -37,7 +38,9 @@ mod pod;
 pub mod releases;
 mod remedy;
 mod restarts;
+pub mod rollout;
 pub mod server_errors;
+mod services;
 mod shares;
 mod sites;
 mod stale_files;
@@ -64,6 +67,7 @@ pub use self::causes::ReplicaPlacement;
 pub use self::checkup::{
     AddressState, ClockOffset, ClosedPort, DeadEnd, DeadServer, DiskUsage, NodeCheckup, Quarantined, SecondDir,
 };
+pub use self::claims::ClaimStatus;
 pub use self::clones::RejectedClone;
 pub use self::credentials::ExpiringCredential;
 pub use self::disk_users::{DiskUser, DiskUserKind};
@@ -75,6 +79,7 @@ pub use self::nodes::FailedPart;
 pub use self::notifications::FailingTarget;
 pub use self::originals::{StaleFinding, StaleUse};
 pub use self::remedy::Remedy;
+pub use self::services::{EndpointCount, ServiceStatus};
 pub use self::sites::SiteInputs;
 pub use self::stale_files::{StaleFile, StaleFileCause};
 use self::words::count;
@@ -146,6 +151,12 @@ pub struct StatusInputs {
     pub replicas: BTreeMap<(String, String), ReplicaPlacement>,
     /// Why each claim has got no snapshot before a recent update, by its namespace and name.
     pub failed_snapshots: BTreeMap<(String, String), String>,
+    /// The node of each PersistentVolume that only one node can mount, by the volume's name.
+    pub volume_nodes: BTreeMap<String, String>,
+    /// The message of each pod's latest failed probe, by the pod's uid.
+    pub probe_failures: BTreeMap<String, String>,
+    /// How many endpoints each Service has, by namespace and name.
+    pub endpoint_counts: BTreeMap<(String, String), EndpointCount>,
     /// The Services that have endpoints, ready or not, by namespace and name.
     pub with_endpoints: BTreeSet<(String, String)>,
     /// The Services that have ready endpoints, by namespace and name.
@@ -187,6 +198,11 @@ pub struct StatusInputs {
 }
 
 impl StatusInputs {
+    /// During an election, the last leader's majority is assumed to last.
+    fn has_majority(&self) -> bool {
+        self.leader.as_ref().is_none_or(|leader| leader.quorate)
+    }
+
     fn for_kind(&self, kind: &'static str) -> impl Iterator<Item = (&ObjectRef, &Value)> {
         self.objects
             .iter()
@@ -306,6 +322,9 @@ pub struct PodSummary {
     pub word: String,
     /// How often its containers were restarted.
     pub restarts: u64,
+    /// The output of the probe that keeps it from being ready.
+    #[serde(rename = "probeOutput", default, skip_serializing_if = "Option::is_none")]
+    pub probe_output: Option<String>,
 }
 
 /// The cluster as one machine sees it.
@@ -338,6 +357,12 @@ pub struct ClusterStatus {
     pub merges: Vec<FieldConflict>,
     /// How full volumes are, by namespace and name.
     pub volumes: Vec<VolumeStatus>,
+    /// The health of each claim.
+    #[serde(default)]
+    pub claims: Vec<ClaimStatus>,
+    /// Whether pods are ready behind each Service.
+    #[serde(default)]
+    pub services: Vec<ServiceStatus>,
     /// How old the last good backup is, and which volumes no backup covers; empty if there are no backups.
     pub backup: String,
     /// The first thing that would stop if one machine or site were lost, in a sentence. It is no issue.
@@ -410,6 +435,8 @@ impl ClusterStatus {
         ClusterStatus {
             level,
             guarded_ports: guards::notes(&inputs),
+            claims: claims::from_inputs(&inputs, &machines),
+            services: services::from_inputs(&inputs),
             summary: summary(&inputs, &machines) + &issues::single_replica_note(&inputs),
             backup: inputs.backups.as_ref().map_or_else(String::new, |backups| backups.summary(inputs.now_ms)),
             node: inputs.node,

@@ -68,6 +68,7 @@ pub(super) fn issues(inputs: &StatusInputs, nodes: &[NodeSummary]) -> Vec<Issue>
         detail: "Most workloads keep running and changes are accepted. Those with replicated volumes or the policy quorum wait.".to_owned(),
         advice: advice.to_owned(),
         remedy: Remedy::ListPeers,
+        nodes: nodes.iter().map(|node| node.name.clone()).collect(),
         ..Issue::new(IssueKind::NoMajority, "")
     });
     if let Some(issue) = &mut no_majority {
@@ -293,6 +294,7 @@ fn unreachable(inputs: &StatusInputs, nodes: &[NodeSummary]) -> Option<Issue> {
         title: format!("{} {is} unreachable.", list(&away.iter().map(|node| node.name.as_str()).collect::<Vec<_>>())),
         detail: Vec::from_iter(since.into_iter().chain(inputs.votes.next_loss_warning())).join(" "),
         advice,
+        nodes: away.iter().map(|node| node.name.clone()).collect(),
         ..Issue::new(IssueKind::Unreachable, "")
     })
 }

@@ -41,7 +41,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::message::{NotificationMessage, PostRequest};
 pub use self::target::{
-    AddTargetRequest, MAX_TARGETS, MAX_URL_BYTES, NotifyTarget, TargetError, TargetFormat, TargetSummary,
+    AddTargetRequest, MAX_TARGETS, MAX_URL_BYTES, NotifyTarget, TEST_FAILED_CODE, TargetError, TargetFormat,
+    TargetSummary,
 };
 
 /// How long an issue lasts before it is announced.

@@ -199,7 +199,7 @@ fn pending(pod: &Value, message: &str, state: HealthState, inputs: &StatusInputs
     let is_stuck = admitted_ms.is_some_and(|since_ms| inputs.now_ms > since_ms + SILENT_TIMEOUT_MS);
     match state {
         HealthState::Bad if !message.is_empty() => HealthDiagnosis::blocked("does not start", message),
-        HealthState::Bad if pod["status"]["phase"] == "Running" => not_ready(pod),
+        HealthState::Bad if pod["status"]["phase"] == "Running" => not_ready(pod, inputs),
         _ if is_stuck => HealthDiagnosis::bad(
             "has not started in ten minutes",
             "its image is still being pulled, or an init container still runs",
@@ -220,8 +220,15 @@ fn awaits_health_check(pod: &Value) -> bool {
         && elements(&pod["status"]["containerStatuses"]).any(is_unready)
 }
 
+/// The output of the probe that keeps a running pod from being ready.
+pub(super) fn probe_output(pod: &Value, inputs: &StatusInputs) -> Option<String> {
+    let output = inputs.probe_failures.get(text(&pod["metadata"]["uid"]))?;
+    let is_unready = PodHealth::from_pod(pod, Some(inputs.now_ms)) == PodHealth::NotReady;
+    (is_unready && pod["metadata"]["deletionTimestamp"].is_null()).then(|| output.trim().to_owned())
+}
+
 /// A pod that has run for long without getting ready.
-fn not_ready(pod: &Value) -> HealthDiagnosis {
+fn not_ready(pod: &Value, inputs: &StatusInputs) -> HealthDiagnosis {
     const WORD: &str = "does not get ready";
     let specs = || elements(&pod["spec"]["initContainers"]).chain(elements(&pod["spec"]["containers"]));
     let has = |probe: &str| specs().any(|container| container[probe].is_object());
@@ -231,7 +238,9 @@ fn not_ready(pod: &Value) -> HealthDiagnosis {
         (false, true) => "it runs, but its startup probe fails",
         (false, false) => return HealthDiagnosis::blocked(WORD, text(&condition(pod, "Ready")["message"])),
     };
-    HealthDiagnosis::bad(WORD, detail, "Read its output.", NextStep::Logs)
+    let has_output = probe_output(pod, inputs).is_some();
+    let advice = if has_output { "Fix what the probe reports, or the probe itself." } else { "Read its log." };
+    HealthDiagnosis::bad(WORD, detail, advice, NextStep::Logs)
 }
 
 /// How far the image is that a pod waits for.

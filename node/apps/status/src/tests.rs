@@ -1,4 +1,5 @@
 mod causes;
+mod pages;
 mod set_ups;
 
 use serde_json::json;

@@ -72,15 +72,15 @@ pub(super) fn from_inputs(inputs: &StatusInputs, issues: &mut Vec<Issue>) -> Vec
             _ => {}
         }
     }
-    let has_majority = inputs.leader.as_ref().is_none_or(|leader| leader.quorate);
-    groups.into_values().map(|group| group.finish(has_majority, issues)).collect()
+    groups.into_values().map(|group| group.finish(inputs, issues)).collect()
 }
 
 impl WorkloadGroup<'_> {
-    fn finish(mut self, has_majority: bool, issues: &mut Vec<Issue>) -> WorkloadStatus {
+    fn finish(mut self, inputs: &StatusInputs, issues: &mut Vec<Issue>) -> WorkloadStatus {
         self.pods.sort_by_key(|(health, _)| health.state);
         let (ready, desired) = self.counts();
-        let (health, pod) = self.health(ready, desired, has_majority);
+        let (health, pod) = self.health(ready, desired, inputs.has_majority());
+        let pods = Vec::from_iter(self.pods.iter().map(|(health, pod)| summarize(pod, health, inputs)));
         let object_ref = self.object_ref.clone();
         let word = match health.word {
             pod::PULLS => format!("{} ({})", pod::PULLS, health.detail),
@@ -111,34 +111,22 @@ impl WorkloadGroup<'_> {
                 advice: health.advice.to_owned(),
                 remedy: pod.map_or_else(|| object_ref.reason(), |pod| health.next.remedy(&object_ref, pod)),
                 pod: pod.map(str::to_owned),
+                probe_output: pods
+                    .iter()
+                    .find(|other| Some(&*other.name) == pod)
+                    .and_then(|pod| pod.probe_output.clone()),
                 object_ref: Some(object_ref.clone()),
                 ..Issue::new(IssueKind::Workload, &object_ref.path)
             });
         }
         let specs = ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"];
         let spec = specs.into_iter().find_map(|path| self.object.pointer(path)).unwrap_or(&Value::Null);
-        let pod = |(health, pod): &(HealthDiagnosis, &Value)| PodSummary {
-            name: text(&pod["metadata"]["name"]).to_owned(),
-            node: text(&pod["spec"]["nodeName"]).to_owned(),
-            state: health.state,
-            word: health.word.to_owned(),
-            restarts: containers(pod).filter_map(|container| container["restartCount"].as_u64()).sum(),
-        };
         let image = text(&spec["containers"][0]["image"]).to_owned();
         // A bare pod with the label is a one-off command.
         let is_service =
             object_ref.kind != "Pod" && self.object["metadata"]["labels"][PROJECT_LABEL] == *object_ref.namespace;
         let project = is_service.then(|| object_ref.namespace.clone());
-        WorkloadStatus {
-            object_ref,
-            ready,
-            desired,
-            state: health.state,
-            word,
-            image,
-            pods: self.pods.iter().map(pod).collect(),
-            project,
-        }
+        WorkloadStatus { object_ref, ready, desired, state: health.state, word, image, pods, project }
     }
 
     /// Whether it is a Compose service that is a Job only for its lack of `restart`. It is meant to run, and not to finish.
@@ -174,6 +162,9 @@ impl WorkloadGroup<'_> {
             Some(worst) if kind == "Pod" || worst.0.state == HealthState::Bad => worst,
             _ if kind == "Job" && self.is_service() && desired > 0 && ready >= desired => {
                 (HealthDiagnosis::plain(HealthState::Ok, "ready"), None)
+            }
+            Some(worst) if kind == "Job" && self.is_service() && desired > 0 && worst.0.state == HealthState::Busy => {
+                worst
             }
             _ if matches!(kind, "Job" | "CronJob") => {
                 self.lost_job_pod().unwrap_or_else(|| self.for_jobs(has_majority))
@@ -239,6 +230,7 @@ impl WorkloadGroup<'_> {
             }
             true if self.object_ref.kind == "CronJob" => (HealthState::Done, "scheduled"),
             true => (HealthState::Done, "finished"),
+            false if self.object_ref.kind == "Job" && self.is_service() => (HealthState::Busy, "starting"),
             false => (HealthState::Busy, "running"),
         };
         (HealthDiagnosis::plain(state, word), None)
@@ -259,6 +251,17 @@ impl WorkloadGroup<'_> {
             && !self.is_service()
             && !templates.iter().any(named)
             && metadata["annotations"][RUNS_AT_ANNOTATION].is_null()
+    }
+}
+
+fn summarize(pod: &Value, health: &HealthDiagnosis, inputs: &StatusInputs) -> PodSummary {
+    PodSummary {
+        name: text(&pod["metadata"]["name"]).to_owned(),
+        node: text(&pod["spec"]["nodeName"]).to_owned(),
+        state: health.state,
+        word: health.word.to_owned(),
+        restarts: containers(pod).filter_map(|container| container["restartCount"].as_u64()).sum(),
+        probe_output: pod::probe_output(pod, inputs),
     }
 }
 

@@ -81,6 +81,10 @@ enum PeerDrillRequest {
     Forecasts {
         brief: bool,
     },
+    /// What would stop if this node were drained.
+    DrainForecast {
+        node: String,
+    },
     /// Checks that a drill may begin, and predicts it.
     Plan {
         #[serde(rename = "machine")]
@@ -176,7 +180,9 @@ impl DrillService {
         let handling = async {
             let request = read(&mut stream, MAX_REQUEST_BYTES, PEER_TIMEOUT).await?;
             let is_observer = query(&self.core, move |node, _| node.store().members().is_observer(&peer)).await?;
-            if is_observer && !matches!(request, PeerDrillRequest::Forecasts { .. }) {
+            if is_observer
+                && !matches!(request, PeerDrillRequest::Forecasts { .. } | PeerDrillRequest::DrainForecast { .. })
+            {
                 return Err(DrillError::Rejected("an observer leads no drill; run it on a member".to_owned()));
             }
             self.respond(request).await
@@ -191,6 +197,7 @@ impl DrillService {
         match request {
             PeerDrillRequest::Forecasts { brief: true } => Ok(json!(self.forecasts.brief().await?)),
             PeerDrillRequest::Forecasts { brief: false } => Ok(json!(*self.forecasts.fresh().await?)),
+            PeerDrillRequest::DrainForecast { node } => Ok(json!(self.forecasts.drain(node).await?)),
             PeerDrillRequest::Plan { node, seconds } => Ok(json!(self.forecasts.plan(node, checked(seconds)?).await?)),
             PeerDrillRequest::Witness { id, node, seconds, services } => {
                 self.witness.begin(&self.core, id, node, checked(seconds)?, services).await.map(|()| Value::Null)
@@ -324,6 +331,11 @@ pub(crate) async fn forecasts(inspector: &Inspector, brief: bool) -> Result<Vec<
     }
     call(inspector, peer, PeerDrillRequest::Forecasts { brief }, if brief { STATUS_TIMEOUT } else { FORECAST_TIMEOUT })
         .await
+}
+
+pub(crate) async fn drain_forecast(inspector: &Inspector, node: String) -> Result<LossForecast, DrillError> {
+    let (peer, _) = forecaster(inspector).await?;
+    call(inspector, peer, PeerDrillRequest::DrainForecast { node }, FORECAST_TIMEOUT).await
 }
 
 /// Answers a client's [`wire::DrillRequest`].

@@ -22,6 +22,7 @@ mod peers;
 mod places;
 mod public;
 mod reachability;
+mod rollout;
 pub mod routes;
 mod server_errors;
 pub mod shares;
@@ -100,6 +101,10 @@ pub fn registration() -> FeatureRegistration<Inspector> {
         FeatureRoute::get("/skein/v1/current-drill", RouteAccess::PodReader, |item, _, _| {
             json_reply(std::future::ready(Ok(item.drills.current())))
         }),
+        FeatureRoute::get("/skein/v1/drain-forecast", RouteAccess::PodReader, |item, _, call| {
+            json_reply(routes::drain_forecast(item, call))
+        }),
+        FeatureRoute::get("/skein/v1/rollout", RouteAccess::User, |_, api, call| json_reply(rollout::serve(api, call))),
         FeatureRoute::post("/skein/v1/drills", RouteAccess::SocketOrConfirmed, |item, _, call| {
             json_reply(drill::serve(item, call))
         }),

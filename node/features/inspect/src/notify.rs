@@ -18,8 +18,8 @@ use skein_handle::actions::ActionRecorder;
 use skein_kube::resource::{CONFIG_MAPS, Resource, SECRETS};
 use skein_kube::status::Status as ApiError;
 use skein_status::notify::{
-    AddTargetRequest, MAX_TARGETS, NotificationMessage, Notifier, NotifyTarget, RecordEdits, SendError, TargetError,
-    TargetSummary,
+    AddTargetRequest, MAX_TARGETS, NotificationMessage, Notifier, NotifyTarget, RecordEdits, SendError,
+    TEST_FAILED_CODE, TargetError, TargetSummary,
 };
 use tracing::warn;
 
@@ -52,7 +52,7 @@ enum NotifyError {
     Duplicate(String),
     #[error("there are {MAX_TARGETS} targets already; remove one with skein notify remove")]
     Full,
-    #[error("the test message to {0} failed: {1}; check the URL, or add it untested with --no-test")]
+    #[error("the test message to {0} failed: {1}; check the URL")]
     Test(String, SendError),
     #[error("the system gives no random numbers: {0}")]
     Random(getrandom::Error),
@@ -173,7 +173,10 @@ impl LeaderTerm {
 
 /// Answers an [`AddTargetRequest`].
 pub(crate) async fn serve(handle: &NodeHandle, call: &BufferedRequest) -> Result<Vec<TargetSummary>, ApiError> {
-    Ok(carry_out(handle, call).await.map_err(|error| AdminError(error.to_string()))?)
+    carry_out(handle, call).await.map_err(|error| match error {
+        NotifyError::Test(..) => ApiError::new(TEST_FAILED_CODE, "FailedDependency", error.to_string()),
+        _ => AdminError(error.to_string()).into(),
+    })
 }
 
 async fn carry_out(handle: &NodeHandle, call: &BufferedRequest) -> Result<Vec<TargetSummary>, NotifyError> {

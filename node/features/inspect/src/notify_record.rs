@@ -53,6 +53,7 @@ impl StoredTargets {
             return TargetSummary {
                 id: id.to_owned(),
                 host: "an unknown host".to_owned(),
+                hint: String::new(),
                 format: "-".to_owned(),
                 failure,
             };
@@ -61,6 +62,7 @@ impl StoredTargets {
         TargetSummary {
             id: id.to_owned(),
             host: target.to_string(),
+            hint: target.hint(),
             format: target.format.as_str().to_owned(),
             failure,
         }

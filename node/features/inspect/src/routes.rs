@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use serde_json::{Value, json};
-use skein_api::access;
+use skein_api::access::{self, visible::ListPermissions};
+use skein_api::backend::AdminError;
 use skein_api::http::StatusCode;
 use skein_api::response::{ApiResponse, json_response};
 use skein_api::state::{ApiState, BufferedRequest};
@@ -17,8 +18,8 @@ use skein_wire::LeaderInfo;
 
 use super::reachability;
 use crate::inputs::InputSource;
-use crate::status;
 use crate::why::ObjectExplanation;
+use crate::{Inspector, drill, status};
 
 type StatusSource = Arc<dyn InputSource>;
 
@@ -58,6 +59,17 @@ pub(crate) async fn devices(handle: &NodeHandle) -> Result<ApiResponse, Status> 
         rows.push(row);
     }
     Ok(json_response(StatusCode::OK, &json!({"devices": rows})))
+}
+
+/// What would stop if a node were drained, of all that the caller may list.
+pub(crate) async fn drain_forecast(inspector: &Inspector, call: &BufferedRequest) -> Result<Value, Status> {
+    let (api, query) = (&inspector.handle.api, Query::parse(call.uri.query())?);
+    let node = query.get("machine").ok_or_else(|| Status::bad_request("a forecast needs ?machine=NAME"))?;
+    let forecast = drill::drain_forecast(inspector, node.to_owned()).await;
+    let forecast = forecast.map_err(|error| AdminError(error.to_string()))?;
+    let rbac = api.rbac_cache.now(&*api.backend).await?;
+    let mut rights = ListPermissions::from_policy(&rbac.policy, &call.caller.user);
+    Ok(json!(status::see_stops(vec![forecast], |kind, within| rights.may_list(kind, within)).pop()))
 }
 
 /// The object that `why` is asked about.

@@ -27,11 +27,13 @@ use skein_netplan::service::{ServiceSpec, ServiceType};
 use skein_status::drill::{self, LossForecast, PredictedStop};
 use skein_status::guards::{MAX_PORT_FINDINGS, PortFinding};
 use skein_status::{
-    self as status, FieldConflict, LeaderStatus, ObjectRef, StatusInputs, StrictAccount, TerminatingObject,
-    UnadmittedWorkload,
+    self as status, EndpointCount, FieldConflict, LeaderStatus, ObjectRef, StatusInputs, StrictAccount,
+    TerminatingObject, UnadmittedWorkload,
 };
 use skein_users::owner::NamespaceOwner;
 use skein_values::image::namespace_of;
+use skein_values::json::{elements, text};
+use skein_values::pod_data::HOSTNAME_LABEL;
 
 use crate::conflicts::{ApplicationConflict, ObjectConflict};
 use crate::inputs::{InputSource, StatusOverview};
@@ -62,7 +64,7 @@ fn see(rights: &mut ListPermissions<'_>, object: &ApiRef) -> Option<ObjectRef> {
 }
 
 /// The forecasts without the stops and the pods that are not visible.
-fn see_stops(
+pub(crate) fn see_stops(
     mut forecasts: Vec<LossForecast>,
     mut may_list: impl FnMut(&'static Resource, &str) -> bool,
 ) -> Vec<LossForecast> {
@@ -185,7 +187,7 @@ fn path_of(base: &str, plural: &str, namespace: &str, name: &str) -> String {
     format!("{base}{place}/{plural}/{}", skein_values::url::encode(name))
 }
 
-fn object_ref(resource: &Resource, namespace: &str, name: &str) -> ObjectRef {
+pub(crate) fn object_ref(resource: &Resource, namespace: &str, name: &str) -> ObjectRef {
     let root = if resource.group.is_empty() { "/api" } else { "/apis" };
     let path = path_of(&format!("{root}/{}", resource.api_version()), resource.plural, namespace, name);
     ObjectRef { kind: resource.kind_name.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), path }
@@ -243,7 +245,7 @@ pub(crate) async fn gather(
         inputs.strict_accounts = see_accounts(&mut rights, &overview);
         inputs.port_findings = see_port_findings(&mut rights, &overview);
         inputs.port_findings.truncate(MAX_PORT_FINDINGS);
-        add_rejected_writes(backend, &mut rights, &mut inputs).await?;
+        add_events(backend, None, &mut rights, &mut inputs).await?;
         inputs.unadmitted = see_unadmitted(&mut rights, stored_templates::unadmitted(api).await?);
         let definitions = catalog::now(api).await?;
         for kind in &overview.custom_kinds {
@@ -330,7 +332,7 @@ fn has_no_moving_address(service: &Value) -> bool {
 }
 
 /// The namespace and name in an object's metadata, or in a reference to it.
-fn name_in(fields: &Value) -> [&str; 2] {
+pub(crate) fn name_in(fields: &Value) -> [&str; 2] {
     ["namespace", "name"].map(|field| fields[field].as_str().unwrap_or_default())
 }
 
@@ -359,17 +361,39 @@ async fn add_objects(
             inputs.user_namespaces.insert(name_in(&namespace.value["metadata"])[1].to_owned());
         }
     }
-    for slice in backend.list(ENDPOINT_SLICES.kind(), None).await? {
-        let (metadata, has_endpoints) = (&slice.value["metadata"], slice.value["endpoints"][0].is_object());
-        if let Some(service) = metadata["labels"]["kubernetes.io/service-name"].as_str().filter(|_| has_endpoints) {
-            let name = (name_in(metadata)[0].to_owned(), service.to_owned());
-            if skein_values::json::elements(&slice.value["endpoints"])
-                .any(|element| element["conditions"]["ready"] != false)
-            {
-                inputs.with_ready_endpoints.insert(name.clone());
-            }
-            inputs.with_endpoints.insert(name);
+    for volume in backend.list(resource::PERSISTENT_VOLUMES.kind(), None).await? {
+        let node = sole_node(&volume.value).map(str::to_owned);
+        inputs.volume_nodes.extend(node.map(|node| (name_in(&volume.value["metadata"])[1].to_owned(), node)));
+    }
+    add_endpoints(backend, inputs).await
+}
+
+/// The node of a PersistentVolume that no other node can mount.
+fn sole_node(volume: &Value) -> Option<&str> {
+    let [term] = volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"].as_array()?.as_slice() else {
+        return None;
+    };
+    let by_name = |expression: &&Value| expression["key"] == HOSTNAME_LABEL && expression["operator"] == "In";
+    match elements(&term["matchExpressions"]).find(by_name)?["values"].as_array()?.as_slice() {
+        [node] => node.as_str(),
+        _ => None,
+    }
+}
+
+async fn add_endpoints(backend: &dyn Backend, inputs: &mut StatusInputs) -> Result<(), DaemonStopped> {
+    let slices = backend.list(ENDPOINT_SLICES.kind(), None).await?;
+    let mut by_service: BTreeMap<(&str, &str), Vec<&Value>> = BTreeMap::new();
+    for slice in &slices {
+        let slice: &Value = &slice.value;
+        if let Some(service) = slice["metadata"]["labels"]["kubernetes.io/service-name"].as_str() {
+            by_service.entry((name_in(&slice["metadata"])[0], service)).or_default().push(slice);
         }
+    }
+    for ((namespace, service), slices) in by_service {
+        let (name, count) = ((namespace.to_owned(), service.to_owned()), EndpointCount::from_slices(slices));
+        inputs.with_endpoints.extend((count.total > 0).then(|| name.clone()));
+        inputs.with_ready_endpoints.extend((count.ready > 0).then(|| name.clone()));
+        inputs.endpoint_counts.insert(name, count);
     }
     Ok(())
 }
@@ -411,19 +435,29 @@ async fn add_unserved(
     Ok(())
 }
 
-async fn add_rejected_writes(
+/// Adds the rejected writes and the failed probes, of one namespace or of all.
+pub(crate) async fn add_events(
     backend: &dyn Backend,
+    within: Option<Arc<str>>,
     rights: &mut ListPermissions<'_>,
     inputs: &mut StatusInputs,
 ) -> Result<(), DaemonStopped> {
-    for event in backend.list(EVENTS.kind(), None).await? {
+    let mut events = backend.list(EVENTS.kind(), within).await?;
+    // An event that a client wrote has a key. Only skein's own events count.
+    events.retain(|event| event.key.is_none() && event.value["type"] == "Warning");
+    // A pod's latest failure replaces its earlier ones.
+    events.sort_by(|one, other| text(&one.value["lastTimestamp"]).cmp(text(&other.value["lastTimestamp"])));
+    for event in events {
         let value: &Value = &event.value;
-        let [own_namespace, own_name] = name_in(&value["metadata"]);
-        // An event that a client wrote has a key. Only skein's own events count.
-        let is_one = event.key.is_none() && value["reason"] == "WriteRefused" && value["type"] == "Warning";
-        if is_one && rights.may_list(&EVENTS, own_namespace) {
-            let [namespace, name] = name_in(&value["involvedObject"]);
-            let object = match value["involvedObject"]["kind"].as_str().and_then(resource::called) {
+        let ([own_namespace, own_name], involved) = (name_in(&value["metadata"]), &value["involvedObject"]);
+        if !rights.may_list(&EVENTS, own_namespace) {
+            continue;
+        }
+        if value["reason"] == "Unhealthy" && involved["kind"] == PODS.kind_name {
+            inputs.probe_failures.insert(text(&involved["uid"]).to_owned(), text(&value["message"]).to_owned());
+        } else if value["reason"] == "WriteRefused" {
+            let [namespace, name] = name_in(involved);
+            let object = match involved["kind"].as_str().and_then(resource::called) {
                 Some(resource) => object_ref(resource, if resource.namespaced { namespace } else { "" }, name),
                 None => object_ref(&EVENTS, own_namespace, own_name),
             };

@@ -126,7 +126,10 @@ fn entry(issue: &Issue, is_back: bool, is_explained: bool) -> String {
         }
     }
     if is_back {
-        lines.push(format!("It is back, so its end is announced in {} minutes at the earliest.", HOLD_MS / 60_000));
+        lines.push(format!(
+            "This problem has recurred, so its end is announced in {} minutes at the earliest.",
+            HOLD_MS / 60_000
+        ));
     }
     lines.join("\n  ")
 }

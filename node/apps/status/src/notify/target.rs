@@ -1,7 +1,8 @@
 //! Where messages go, and the requests of `skein notify`. Whoever knows a URL can post there, so nothing that holds one
 //! is `Debug`, and no error repeats it.
 //!
-//! Outside the Secret, only a URL's scheme and host are shown. HTTPS is verified against the node's root certificates.
+//! Outside the Secret, only a URL's scheme and host are shown. The list of targets, which only administrators get, adds the port and
+//! the end of the path. HTTPS is verified against the node's root certificates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,8 +12,13 @@ use url::Url;
 
 /// The most targets; a further one is rejected.
 pub const MAX_TARGETS: usize = 5;
+/// The HTTP status with which a target is rejected because its test message has failed.
+pub const TEST_FAILED_CODE: u16 = 424;
 /// The longest URL.
 pub const MAX_URL_BYTES: usize = 2048;
+/// The most characters of a path that are shown, and how many times as long the path must be. The rest stays secret.
+const MAX_HINT_CHARS: usize = 4;
+const PATH_CHARS_PER_HINT_CHAR: usize = 4;
 
 /// The body of `POST /skein/v1/notify`. The answer is a list of [`TargetSummary`]: the targets concerned.
 #[derive(Serialize, Deserialize)]
@@ -40,6 +46,9 @@ pub struct TargetSummary {
     pub id: String,
     /// Its scheme and host.
     pub host: String,
+    /// What tells it from other targets on that host, such as `:8123/…x7Qa`.
+    #[serde(default)]
+    pub hint: String,
     /// `ntfy` or `json`.
     pub format: String,
     /// Why it keeps failing, or why the test failed.
@@ -128,6 +137,15 @@ impl NotifyTarget {
             return Err(TargetError::NoTopic);
         }
         Ok(NotifyTarget { url, format })
+    }
+
+    /// See [`TargetSummary::hint`].
+    pub fn hint(&self) -> String {
+        let port = self.url.port().map_or_else(String::new, |port| format!(":{port}"));
+        // A parsed path is ASCII.
+        let path = self.url.path().trim_matches('/');
+        let shown = (path.len() / PATH_CHARS_PER_HINT_CHAR).min(MAX_HINT_CHARS);
+        format!("{port}/…{}", &path[path.len() - shown..])
     }
 
     /// The whole URL, which is a secret.

@@ -164,6 +164,14 @@ fn many_long_issues_fit_into_a_message_for_discord() {
 }
 
 #[test]
+fn targets_on_one_host_differ_by_the_ends_of_their_paths() {
+    let hint = |url: &str| NotifyTarget::new(url, None).map(|target| target.hint());
+    assert_eq!(hint("https://ntfy.sh/a-long-and-random-topic").as_deref(), Ok("/…opic"));
+    assert_eq!(hint("https://ann:secret@ntfy.sh:8443/alerts-b?auth=secret").as_deref(), Ok(":8443/…-b"));
+    assert_eq!(hint("https://ntfy.sh/abc").as_deref(), Ok("/…"));
+}
+
+#[test]
 fn a_url_is_checked_and_shown_without_its_secrets() {
     let target = NotifyTarget::new("https://user:secret@ntfy.example.org:8443/secret?auth=secret\n", None).unwrap();
     assert_eq!((target.to_string().as_str(), target.format), ("https://ntfy.example.org", TargetFormat::Ntfy));

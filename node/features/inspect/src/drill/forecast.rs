@@ -17,6 +17,7 @@ use skein_core::node::Node;
 use skein_handle::core_handle::CoreHandle;
 use skein_handle::members::status_of;
 use skein_images::ImageService;
+use skein_model::objects::DAEMON_SET_KIND;
 use skein_model::votes::VoterView;
 use skein_model::witness::WitnessReachability;
 use skein_primitives::NodeId;
@@ -106,6 +107,11 @@ impl ForecastCache {
             tokio::spawn(async move { drop(this.fresh().await) });
         }
         Ok(if age > rest + MAX_AGE { Vec::new() } else { firsts(&slow.all) })
+    }
+
+    pub(super) async fn drain(&self, node_name: String) -> Result<LossForecast, DrillError> {
+        let (simulator, _) = self.copy().await?;
+        blocking(move || predict_drain(simulator, &node_name)).await?.map_err(DrillError::Rejected)
     }
 
     /// A drill that has not begun.
@@ -289,6 +295,47 @@ fn predict(drill: &control::LossSimulator, node_name: &str) -> Result<(LossForec
     let others = view.nodes.values().filter(|node| !node.lost && !node.observes && !lost.contains(&node.id));
     let loss = drill.without(&lost);
     Ok((forecast(drill, (LossScope::Node, node_name), &lost, &loss, None), loss, others.map(|node| node.id).collect()))
+}
+
+/// A drain is the loss of a node's pods, while the node still votes and hands over its volumes and images.
+fn predict_drain(simulator: control::LossSimulator, node_name: &str) -> Result<LossForecast, String> {
+    let nodes = || simulator.view().nodes.values();
+    let drained = nodes().find(|node| *node.name == *node_name);
+    let drained = drained.ok_or_else(|| format!("there is no machine {node_name}"))?.id;
+    let others = BTreeSet::from_iter(nodes().filter(|node| node.id != drained && !node.lost).map(|node| node.id));
+    let is_last = !nodes().any(|node| others.contains(&node.id) && !node.observes && !node.unschedulable);
+    // A claimant has the majority by itself.
+    let (simulator, lost) = (simulator.with_claimants(others), BTreeSet::from([drained]));
+    let mut loss = simulator.without(&lost);
+    // A drain evicts no pod of a DaemonSet, and a volume has no pods.
+    loss.stops.retain(|stop| stop.pods > 0 && stop.key.kind().as_str() != DAEMON_SET_KIND);
+    for stop in loss.stops.iter_mut().filter(|stop| is_last && !is_caused_by_drain(&stop.cause)) {
+        stop.cause = StopCause::Pinned;
+    }
+    let stopped = loss.stops.iter().filter(|stop| is_caused_by_drain(&stop.cause));
+    let stopped = Vec::from_iter(stopped.map(|stop| stop.key.clone()));
+    loss.stops.retain(|stop| match &stop.cause {
+        StopCause::Dependency { name, .. } => {
+            stopped.iter().any(|key| key.namespace() == stop.key.namespace() && key.name() == name)
+        }
+        cause => is_caused_by_drain(cause),
+    });
+    Ok(forecast(&simulator, (LossScope::Node, node_name), &lost, &loss, None))
+}
+
+/// Whether an evicted pod would stay away for this cause. The other causes arise only while a node is unreachable.
+fn is_caused_by_drain(cause: &StopCause) -> bool {
+    matches!(
+        cause,
+        StopCause::LocalData
+            | StopCause::Pinned
+            | StopCause::Device(_)
+            | StopCause::NoCapacity(_)
+            | StopCause::Cordoned(_)
+            | StopCause::Volume
+            | StopCause::Preempted
+            | StopCause::NoOwner
+    )
 }
 
 fn witnesses(node: &Node, others: &[NodeId]) -> Vec<String> {

@@ -20,7 +20,7 @@ use crate::OperationService;
 use crate::delegated::{DelegatedApi, status_of};
 use crate::routes::namespace_of;
 
-/// `GET` [`RELEASES_PATH`](skein_compose_executor::protocol::RELEASES_PATH).
+/// `GET` [`RELEASES_PATH`](skein_compose_executor::protocol::RELEASES_PATH). With `operation`, it lists only the release of that operation.
 pub(crate) async fn list(service: &OperationService, call: &BufferedRequest) -> Result<ReleaseList, Status> {
     let (api, query) = (&service.handle.api, Query::parse(call.uri.query())?);
     let project = query.get("project").ok_or_else(|| Status::bad_request("project: its name is needed"))?;
@@ -28,10 +28,10 @@ pub(crate) async fn list(service: &OperationService, call: &BufferedRequest) -> 
     access::authorize(api, &call.caller.user, &access::on(&PODS, "list", &namespace, "", None)).await?;
     let log = ReleaseLog { service, namespace: &namespace };
     let known = log.read().await?;
-    let mut list = ReleaseList {
-        items: known.releases.iter().map(|release| item_of(&known, release)).collect(),
-        ..ReleaseList::default()
-    };
+    let operation = query.get("operation");
+    let releases = known.releases.iter().filter(|release| operation.is_none_or(|id| release.operation == id));
+    let mut list =
+        ReleaseList { items: releases.map(|release| item_of(&known, release)).collect(), ..ReleaseList::default() };
     let rbac = api.rbac_cache.now(&*api.backend).await?;
     {
         // The scheduler's reasons may name the objects of other namespaces.
@@ -40,7 +40,7 @@ pub(crate) async fn list(service: &OperationService, call: &BufferedRequest) -> 
             *reason = rights.see_text(reason);
         }
     }
-    if query.flag("brief")? {
+    if query.flag("brief")? || operation.is_some() {
         return Ok(list);
     }
     for (item, release) in list.items.iter_mut().zip(&known.releases) {
