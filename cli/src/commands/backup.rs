@@ -158,12 +158,12 @@ async fn list(client: &Client, source: &SourceFlags, output: &ListFormat) -> Res
         access.run(RepositoryRequest::List { location: access.location.clone(), key }).await?;
     let mut table = Table::new(&["NAME", "AGE", "OBJECTS", "VOLUMES", "SIZE", "SENT"]);
     let mut items = Vec::new();
-    for ListedBackup { name, summary, gaps } in listed.into_iter().rev() {
+    for ListedBackup { name, summary, gaps, namespaces } in listed.into_iter().rev() {
         match summary {
             Some(of) => {
                 items.push(json!({
                     "name": name, "damaged": false, "timeMs": of.time_ms, "objects": of.objects, "volumes": of.volumes,
-                    "volumeBytes": of.volume_bytes, "sentBytes": of.sent_bytes, "gaps": gaps,
+                    "volumeBytes": of.volume_bytes, "sentBytes": of.sent_bytes, "gaps": gaps, "namespaces": namespaces,
                 }));
                 // On stderr, since scripts read the table.
                 for gap in &gaps {

@@ -6,15 +6,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_backup::{
-    BackupFrequency, BackupOptions, BackupSchedule, BackupSummary, Error, ProgressSink, Repository, RepositoryLocation,
-    RestoreSelection, Result, VerifiedBackup,
+    BackupContents, BackupFrequency, BackupOptions, BackupSchedule, BackupSummary, Error, ProgressSink, Repository,
+    RepositoryLocation, Result,
 };
 use skein_handle::actions::ActionRecorder;
-use skein_kube::resource::PERSISTENT_VOLUME_CLAIMS;
 use skein_values::time::human_duration;
 
+use self::restore::DashboardRestore;
 use super::repository::{self, ListedBackup, Passphrase};
-use super::{BackupService, MIN_EVERY_S, report_plan};
+use super::{BackupService, MIN_EVERY_S};
+
+mod restore;
 
 /// The most backups that are listed, the newest. Each takes a read of the repository.
 const MAX_LISTED: usize = 100;
@@ -23,16 +25,22 @@ const MAX_LISTED: usize = 100;
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum DashboardBackupRequest {
-    /// The result is a [`BackupOverview`], or null without a schedule.
+    /// The result is a [`BackupOverview`], or null if no schedule is known, not even an ended one.
     Show,
+    /// The result is the [`BackupContents`] of the backup with this name.
+    Contents(String),
+    /// Checks the place and the passphrase of a setup, and changes nothing. The result is null.
+    CheckSetUp(SetUp),
     /// Makes a backup of everything, and schedules further ones. The result is its [`BackupSummary`].
     SetUp(SetUp),
     /// Makes one more backup as scheduled. The result is its [`BackupSummary`].
     BackUp,
     /// Ends the schedule. The result is whether there was one.
     Stop,
-    /// The result is a [`RestoreSummary`].
-    Restore(VolumeRestore),
+    /// The result is a [`RestoreSummary`](restore::RestoreSummary).
+    Restore(DashboardRestore),
+    /// Forgets the place of the ended schedule. The result is whether there was one.
+    Forget,
 }
 
 #[derive(Deserialize)]
@@ -47,39 +55,25 @@ struct SetUp {
     keep: std::num::NonZeroU16,
 }
 
-/// Gives one claim the data that it has in a scheduled backup. Its present data goes to the trash.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct VolumeRestore {
-    namespace: String,
-    name: String,
-    backup: String,
-    passphrase: Passphrase,
-    dry_run: bool,
-}
-
 /// The schedule without its secrets, and its backups.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct BackupOverview {
     place: String,
+    /// The name of the node that has the place, if that is another.
+    #[serde(rename = "machine")]
+    node: Option<String>,
+    has_ended: bool,
     every_s: u64,
     keep: Option<usize>,
     /// `None`: all.
     volumes: Option<Vec<String>>,
     /// The newest first.
     backups: Vec<ListedBackup>,
+    /// Whether there may be older ones.
+    is_truncated: bool,
     /// Why none are listed.
     failure: Option<String>,
-}
-
-/// What a restore would do, or has done, beside the lines of its plan.
-#[derive(Serialize)]
-struct RestoreSummary {
-    /// What becomes of the present data, as the end of a sentence. `None`: there is none.
-    fate: Option<String>,
-    /// The names of the pods that are restarted.
-    restarts: Vec<String>,
 }
 
 impl SetUp {
@@ -92,6 +86,16 @@ impl SetUp {
             )));
         }
         RepositoryLocation::parse(&self.place, |name| self.variables.get(name).cloned())
+    }
+
+    async fn check(&self) -> Result<()> {
+        let location = self.location()?;
+        match Repository::unlock(&location, &self.passphrase.0).await {
+            Err(error @ Error::WrongPassphrase(_)) => Err(error),
+            Err(error @ Error::Storage { .. }) if location.dir().is_none() => Err(error),
+            // The first backup creates the directory and the repository, or says why it cannot.
+            _ => Ok(()),
+        }
     }
 }
 
@@ -106,9 +110,11 @@ impl BackupService {
         let unreadable = |_| Error::other("the request is unreadable; fill in each field, or reload the page");
         match serde_json::from_slice(request).map_err(unreadable)? {
             DashboardBackupRequest::Show => Ok(json!(self.overview().await?)),
+            DashboardBackupRequest::Contents(backup) => Ok(json!(self.contents(&backup).await?)),
+            DashboardBackupRequest::CheckSetUp(setup) => setup.check().await.map(|()| Value::Null),
             DashboardBackupRequest::SetUp(setup) => Ok(json!(Box::pin(self.set_up(&setup, recorder, report)).await?)),
             DashboardBackupRequest::BackUp => {
-                let BackupSchedule { location, key, options, .. } = self.own_schedule().await?;
+                let BackupSchedule { location, key, options, .. } = self.if_local(self.schedule().await?).await?;
                 let created = self.back_up(location, key, options, None, report).await;
                 match &created {
                     Ok(backup) => recorder.record(&format!("made the backup {}", backup.name)).await,
@@ -124,17 +130,32 @@ impl BackupService {
                 }
                 Ok(had_one.into())
             }
+            DashboardBackupRequest::Forget => {
+                let had_one = self.forget_ended_schedule().await?;
+                if had_one {
+                    recorder.record("removed the place of the ended backups").await;
+                }
+                Ok(had_one.into())
+            }
             // Its writes are an operation already.
             DashboardBackupRequest::Restore(request) => {
-                Ok(json!(Box::pin(self.restore_volume(&request, report)).await?))
+                let location = self.if_local(self.last_schedule().await?).await?.location;
+                Ok(json!(Box::pin(self.restore_for_dashboard(request, location, report)).await?))
             }
         }
     }
 
+    /// The schedule, or else the ended one.
+    async fn last_schedule(&self) -> Result<Option<BackupSchedule>> {
+        match self.schedule().await? {
+            None => self.ended_schedule().await,
+            schedule => Ok(schedule),
+        }
+    }
+
     /// The schedule, if this node can reach its place.
-    async fn own_schedule(&self) -> Result<BackupSchedule> {
-        let schedule =
-            self.schedule().await?.ok_or_else(|| Error::other("no backups are scheduled; set them up first"))?;
+    async fn if_local(&self, schedule: Option<BackupSchedule>) -> Result<BackupSchedule> {
+        let schedule = schedule.ok_or_else(|| Error::other("no backups are scheduled; set them up first"))?;
         let local_name = self.name().await?;
         match schedule.node.as_ref().filter(|node| **node != local_name) {
             None => Ok(schedule),
@@ -146,22 +167,42 @@ impl BackupService {
     }
 
     async fn overview(&self) -> Result<Option<BackupOverview>> {
-        let Some(BackupSchedule { location, options, rhythm: BackupFrequency { every_s, .. }, .. }) =
-            self.schedule().await?
+        let Some(BackupSchedule { location, options, rhythm: BackupFrequency { every_s, .. }, node, .. }) =
+            self.last_schedule().await?
         else {
             return Ok(None);
         };
-        let (backups, failure) = match self.listed().await {
+        let listed = async { repository::list(&self.last_repository().await?, MAX_LISTED).await };
+        let (backups, failure) = match listed.await {
             Ok(backups) => (backups, None),
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
-        let BackupOptions { keep, volumes, .. } = options;
-        Ok(Some(BackupOverview { place: location.to_string(), every_s, keep, volumes, backups, failure }))
+        let (local_name, BackupOptions { keep, volumes, .. }) = (self.name().await?, options);
+        Ok(Some(BackupOverview {
+            place: location.to_string(),
+            node: node.filter(|node| *node != local_name),
+            has_ended: self.schedule().await?.is_none(),
+            every_s,
+            keep,
+            volumes,
+            is_truncated: backups.len() == MAX_LISTED,
+            backups,
+            failure,
+        }))
     }
 
-    async fn listed(&self) -> Result<Vec<ListedBackup>> {
-        let BackupSchedule { location, key, .. } = self.own_schedule().await?;
-        repository::list(&Repository::open(&location, key).await?, MAX_LISTED).await
+    async fn last_repository(&self) -> Result<Repository> {
+        let BackupSchedule { location, key, .. } = self.if_local(self.last_schedule().await?).await?;
+        Repository::open(&location, key).await
+    }
+
+    async fn contents(&self, backup: &str) -> Result<BackupContents> {
+        let repository = self.last_repository().await?;
+        // The name becomes part of a path.
+        if !repository.names().await?.iter().any(|name| name == backup) {
+            return Err(Error::Other(format!("there is no backup {backup} any more; reload the page")));
+        }
+        repository.describe(backup).await.map(|(_, contents, _)| contents)
     }
 
     async fn set_up(
@@ -190,26 +231,6 @@ impl BackupService {
             recorder.record(&format!("scheduled backups every {every}, keeping {}", setup.keep)).await;
         }
         created
-    }
-
-    async fn restore_volume(&self, request: &VolumeRestore, report: ProgressSink<'_>) -> Result<RestoreSummary> {
-        let VolumeRestore { namespace, name, backup, passphrase, dry_run } = request;
-        let _alone = self.restore_alone()?;
-        let (repository, secret) = Repository::unlock(&self.own_schedule().await?.location, &passphrase.0).await?;
-        let restore = VerifiedBackup::open(repository, secret, Some(backup)).await?.replacing_data(true);
-        let kind = PERSISTENT_VOLUME_CLAIMS.kind_name.to_owned();
-        let selection = RestoreSelection::Object { kind, namespace: namespace.clone(), name: name.clone() };
-        let plan = restore.plan(self, &selection).await?;
-        if !plan.filled_claims().contains(&(namespace.clone(), name.clone())) {
-            return Err(Error::Other(format!("no backup here has data of {namespace}/{name}; nothing was changed")));
-        }
-        report_plan(&restore, &plan, report);
-        if !*dry_run {
-            Box::pin(self.carry_out((&restore, &selection, &plan), None, report)).await?;
-        }
-        let displacement = plan.displacement().clone();
-        let fate = displacement.fates.into_iter().next().map(|(_, fate)| fate);
-        Ok(RestoreSummary { fate, restarts: displacement.restarts })
     }
 }
 

@@ -11,7 +11,8 @@ use skein_backup::{
 use skein_kube::resource::PERSISTENT_VOLUME_CLAIMS;
 use skein_volumes::COPIES_FOLDER;
 
-use super::{BackupService, selection};
+use super::BackupService;
+use super::restore_request::selection;
 
 /// The id under which the image of a replicated volume is unpacked. One restore runs at a time, and no claim has this id.
 const SCRATCH_ID: &str = "restored-files";

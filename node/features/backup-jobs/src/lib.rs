@@ -19,12 +19,12 @@ use skein_api::table::{FeatureRoute, RouteAccess};
 use skein_api::writer::AdmissionWarnings;
 use skein_backup::{
     BackupFrequency, BackupOptions, BackupSchedule, BackupSummary, Error, PlaceChoices, ProgressSink, Repository,
-    RepositoryLocation, RestorePlan, RestoreSelection, Result, ScheduleNote, SecretKey, VerifiedBackup, WriterKey,
+    RepositoryLocation, RestorePlan, RestoreSelection, Result, ScheduleNote, VerifiedBackup, WriterKey,
 };
 use skein_handle::actions::ActionRecorder;
 use skein_handle::{FeatureRegistration, IncomingStream, NodeHandle};
 use skein_images::{ImageService, RequestAuthor};
-use skein_kube::resource::{NAMESPACES, PERSISTENT_VOLUME_CLAIMS, Resource, SERVED};
+use skein_kube::resource::{NAMESPACES, PERSISTENT_VOLUME_CLAIMS};
 use skein_kube::status::Status;
 use skein_storage::StorageService;
 use skein_storage::displace::Displacer;
@@ -44,6 +44,7 @@ mod health;
 mod journal;
 mod record;
 mod repository;
+mod restore_request;
 mod schedule;
 mod state;
 mod trees;
@@ -53,6 +54,7 @@ pub use files::FilesRequest;
 pub use health::{health, uncovered};
 pub use journal::restores;
 pub use repository::{ListedBackup, Passphrase, RepositoryRequest};
+pub use restore_request::RestoreRequest;
 
 /// The shortest interval of a schedule, in seconds.
 pub const MIN_EVERY_S: u64 = 60;
@@ -118,35 +120,6 @@ impl BackupRequest {
             | Self::Repository(_) => false,
         }
     }
-}
-
-/// What to restore.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RestoreRequest {
-    /// The repository.
-    pub location: RepositoryLocation,
-    /// Its secret, which is forgotten afterwards.
-    pub secret: SecretKey,
-    /// The backup's name; by default the newest.
-    pub backup: Option<String>,
-    /// Only this namespace, or the object's.
-    pub namespace: Option<String>,
-    /// Only this `KIND/NAME`, or the workload of this name.
-    pub object: Option<String>,
-    /// Whether to make the changes, rather than only show them.
-    pub apply: bool,
-    /// Whether a claim may start empty if no backup has the data that it had.
-    #[serde(default)]
-    pub allow_empty: bool,
-    /// Whether a whole restore leaves the schedule of backups out.
-    #[serde(default)]
-    pub no_schedule: bool,
-    /// Restores only claims, as this `NAMESPACE[/CLAIM]`.
-    #[serde(default)]
-    pub rename_to: Option<String>,
-    /// Whether the client has just verified this backup, and founded this cluster from it.
-    #[serde(rename = "is_founding", default)]
-    pub is_genesis: bool,
 }
 
 /// One line of the answer.
@@ -375,26 +348,12 @@ impl BackupService {
         replaces_data: bool,
         report: ProgressSink<'_>,
     ) -> Result<usize> {
-        let selection = selection(request.namespace, request.object.as_deref())?;
-        if replaces_data && selection == RestoreSelection::All {
-            return Err(Error::other("data is replaced in one project at a time; name it with -n"));
-        }
-        let repository = Repository::open(&request.location, request.secret.writer()).await?;
-        let restore = VerifiedBackup::open(repository, request.secret, request.backup.as_deref()).await?;
-        let mut restore = restore
-            .allowing_empty(request.allow_empty)
-            .replacing_data(replaces_data)
-            .verified_if(request.is_genesis)
-            .resuming_schedule(!request.no_schedule);
-        let selection = match &request.rename_to {
-            Some(target) => restore.rename(&selection, target)?,
-            None => selection,
-        };
+        let (restore, selection) = Box::pin(request.open(replaces_data)).await?;
         if request.is_genesis {
             self.until_writable().await?;
         }
-        self.restore(&restore, &selection, if request.apply { RestoreMode::Apply } else { RestoreMode::Show }, report)
-            .await
+        let mode = if request.apply { RestoreMode::Apply } else { RestoreMode::Show };
+        self.restore(&restore, &selection, mode, report).await
     }
 
     /// Makes a backup that the user asked for, and then schedules further ones.
@@ -530,46 +489,10 @@ fn report_plan(restore: &VerifiedBackup, plan: &RestorePlan<'_>, report: Progres
     }
 }
 
-/// Reads what the command line selects, with kubectl's names for kinds.
-fn selection(namespace: Option<String>, object: Option<&str>) -> Result<RestoreSelection> {
-    let Some(object) = object else { return Ok(namespace.map_or(RestoreSelection::All, RestoreSelection::Namespace)) };
-    let wrong = || Error::Other(format!("\"{object}\" names no object; write KIND/NAME, such as deployment/web"));
-    let Some((kind, name)) = object.split_once('/') else {
-        let namespace = namespace.unwrap_or_else(|| "default".to_owned());
-        return Ok(RestoreSelection::Object { kind: String::new(), namespace, name: object.to_owned() });
-    };
-    let kind = kind.split('.').next().unwrap_or(kind).to_lowercase();
-    let is_it = |of: &&Resource| of.plural == kind || of.singular == kind || of.short_names.contains(&kind.as_str());
-    let resource = SERVED.iter().copied().find(is_it).ok_or_else(wrong)?;
-    if *resource == NAMESPACES {
-        return Ok(RestoreSelection::Namespace(name.to_owned()));
-    }
-    let namespace = if resource.namespaced { namespace.unwrap_or_else(|| "default".to_owned()) } else { String::new() };
-    Ok(RestoreSelection::Object { kind: resource.kind_name.to_owned(), namespace, name: name.to_owned() })
-}
-
 pub(crate) fn claim_ref(namespace: &str, name: &str) -> ApiRef {
     ApiRef { kind: PERSISTENT_VOLUME_CLAIMS.kind(), namespace: namespace.into(), name: name.into() }
 }
 
 pub(crate) fn moved() -> Error {
     Error::other("it has just been moved or deleted; try again")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn objects_are_named_as_for_kubectl() {
-        let object = |kind: &str, namespace: &str| {
-            Ok(RestoreSelection::Object { kind: kind.into(), namespace: namespace.into(), name: "a".into() })
-        };
-        assert_eq!(selection(None, Some("pvc/a")), object("PersistentVolumeClaim", "default"));
-        assert_eq!(selection(Some("shop".into()), Some("Deployment.apps/a")), object("Deployment", "shop"));
-        assert_eq!(selection(Some("shop".into()), Some("clusterroles/a")), object("ClusterRole", ""));
-        assert_eq!(selection(None, Some("ns/shop")), selection(Some("shop".into()), None));
-        assert_eq!(selection(None, Some("a")), object("", "default"));
-        assert!(selection(None, Some("thing/web")).is_err());
-    }
 }

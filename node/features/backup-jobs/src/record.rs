@@ -6,6 +6,8 @@ use skein_backup::Error;
 /// an unconfirmed schedule instead.
 pub(crate) const NAMESPACE: &str = "kube-system";
 pub(crate) const NAME: &str = "skein-backup";
+/// The Secret with the schedule that was ended last, so that its backups can still be found. No backup holds it either.
+pub(crate) const ENDED_NAME: &str = "skein-backup-ended";
 /// The longest message of a failure that is recorded, in characters.
 const MAX_MESSAGE_CHARS: usize = 900;
 

@@ -58,6 +58,9 @@ pub struct ListedBackup {
     pub summary: Option<BackupSummary>,
     /// What it should have and lacks.
     pub gaps: Vec<String>,
+    /// The names of the namespaces with workloads or data in it.
+    #[serde(default)]
+    pub namespaces: Vec<String>,
 }
 
 impl RepositoryRequest {
@@ -93,9 +96,14 @@ impl RepositoryRequest {
 pub(crate) async fn list(repository: &Repository, limit: usize) -> Result<Vec<ListedBackup>> {
     let mut listed = Vec::new();
     for name in repository.names().await?.into_iter().rev().take(limit) {
-        match repository.summary_and_gaps(&name).await {
-            Ok((summary, gaps)) => listed.push(ListedBackup { name, summary: Some(summary), gaps }),
-            Err(Error::Damaged(_)) => listed.push(ListedBackup { name, summary: None, gaps: Vec::new() }),
+        match repository.describe(&name).await {
+            Ok((summary, contents, gaps)) => {
+                let namespaces = contents.namespaces.into_iter().map(|namespace| namespace.name).collect();
+                listed.push(ListedBackup { name, summary: Some(summary), gaps, namespaces });
+            }
+            Err(Error::Damaged(_)) => {
+                listed.push(ListedBackup { name, summary: None, gaps: Vec::new(), namespaces: Vec::new() });
+            }
             // It was deleted meanwhile.
             Err(Error::Missing(_)) => {}
             Err(error) => return Err(error),

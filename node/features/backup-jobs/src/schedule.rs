@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::BackupService;
-use crate::record::{NAME, NAMESPACE, shortened};
+use crate::record::{ENDED_NAME, NAME, NAMESPACE, shortened};
 
 const FIELD: &str = "schedule";
 /// How often the schedule is looked at.
@@ -48,23 +48,52 @@ impl NextCheck {
 impl BackupService {
     /// The schedule. Fails if the Secret was changed by hand.
     pub(crate) async fn schedule(&self) -> Result<Option<BackupSchedule>> {
-        let secret = ApiRef { kind: SECRETS.kind(), namespace: NAMESPACE.into(), name: NAME.into() };
-        let Some(secret) = self.handle.api.backend.get(secret).await.map_err(Error::other)? else { return Ok(None) };
-        let sealed = BASE64.decode(secret.value["data"][FIELD].as_str().unwrap_or_default()).unwrap_or_default();
-        let foreign = || Error::Other(format!("the Secret {NAME} is unreadable; run skein backup --every again"));
-        BackupSchedule::open(self.sealing_key().as_bytes(), &sealed).map(Some).ok_or_else(foreign)
+        self.read_sealed(NAME).await
+    }
+
+    /// The schedule that was ended last, unless another has been set since.
+    pub(crate) async fn ended_schedule(&self) -> Result<Option<BackupSchedule>> {
+        self.read_sealed(ENDED_NAME).await
+    }
+
+    /// Deletes the ended schedule, with its bucket's credentials. Returns whether there was one.
+    pub(crate) async fn forget_ended_schedule(&self) -> Result<bool> {
+        self.delete_secret(ENDED_NAME).await
     }
 
     pub(crate) async fn store_schedule(&self, schedule: &BackupSchedule) -> Result<()> {
+        self.write_sealed(NAME, schedule).await?;
+        self.note_schedule(schedule).await;
+        if let Err(error) = self.forget_ended_schedule().await {
+            warn!(%error, "the Secret {ENDED_NAME} is no longer needed, and was not deleted");
+        }
+        Ok(())
+    }
+
+    async fn read_sealed(&self, name: &str) -> Result<Option<BackupSchedule>> {
+        let secret = ApiRef { kind: SECRETS.kind(), namespace: NAMESPACE.into(), name: name.into() };
+        let Some(secret) = self.handle.api.backend.get(secret).await.map_err(Error::other)? else { return Ok(None) };
+        let sealed = BASE64.decode(secret.value["data"][FIELD].as_str().unwrap_or_default()).unwrap_or_default();
+        let foreign = || Error::Other(format!("the Secret {name} is unreadable; run skein backup --every again"));
+        BackupSchedule::open(self.sealing_key().as_bytes(), &sealed).map(Some).ok_or_else(foreign)
+    }
+
+    async fn write_sealed(&self, name: &str, schedule: &BackupSchedule) -> Result<()> {
         let sealed = BASE64.encode(schedule.seal(self.sealing_key().as_bytes())?);
-        let secret = json!({"metadata": {"name": NAME}, "data": {FIELD: sealed}});
+        let secret = json!({"metadata": {"name": name}, "data": {FIELD: sealed}});
         let stored = match self.call(ApiVerb::Create, collection("secrets"), secret.clone()).await {
-            Err(StatusError { code: 409, .. }) => self.call(ApiVerb::Replace, secret_path(), secret).await,
+            Err(StatusError { code: 409, .. }) => self.call(ApiVerb::Replace, secret_path(name), secret).await,
             stored => stored,
         };
-        stored.map_err(Error::other)?;
-        self.note_schedule(schedule).await;
-        Ok(())
+        stored.map(drop).map_err(Error::other)
+    }
+
+    /// Returns whether it existed.
+    async fn delete_secret(&self, name: &str) -> Result<bool> {
+        match self.call(ApiVerb::Delete, secret_path(name), Value::Null).await {
+            Err(StatusError { code: 404, .. }) => Ok(false),
+            deleted => deleted.map(|_| true).map_err(Error::other),
+        }
     }
 
     /// Brings the schedule back after a whole restore, unless this cluster has had backups of its own. Without `apply` it only says so.
@@ -108,10 +137,13 @@ impl BackupService {
 
     /// Returns whether there was a schedule.
     pub(crate) async fn end_schedule(&self) -> Result<bool> {
-        let had_one = match self.call(ApiVerb::Delete, secret_path(), Value::Null).await {
-            Err(StatusError { code: 404, .. }) => false,
-            deleted => deleted.map(|_| true).map_err(Error::other)?,
-        };
+        // An unreadable schedule must end too. An unconfirmed one has the repository of another cluster.
+        if let Ok(Some(schedule)) = self.schedule().await
+            && !schedule.options.is_unconfirmed
+        {
+            self.write_sealed(ENDED_NAME, &schedule).await?;
+        }
+        let had_one = self.delete_secret(NAME).await?;
         if self.handle.query(|node, _| super::health(node).is_some()).await.map_err(Error::other)? {
             self.note_stop().await;
         }
@@ -215,8 +247,8 @@ pub(crate) fn collection(plural: &str) -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/{plural}")
 }
 
-fn secret_path() -> String {
-    format!("{}/{NAME}", collection("secrets"))
+fn secret_path(name: &str) -> String {
+    format!("{}/{name}", collection("secrets"))
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ use skein_primitives::NodeId;
 use skein_registry::cluster as images;
 use skein_values::image::OWN_TAGS;
 
-use crate::record::{NAME, NAMESPACE};
+use crate::record::{ENDED_NAME, NAME, NAMESPACE};
 use crate::{BackupService, choices, journal};
 
 /// A stored object: its resource, its name, its fields, and how the API shows it.
@@ -118,7 +118,7 @@ fn capture(node: &Node) -> (ClusterState, Vec<StoredObject>) {
             };
             let (namespace, name) = (api_ref.namespace.to_string(), api_ref.name.to_string());
             let is_note = *resource == SECRETS || *resource == CONFIG_MAPS;
-            if is_note && namespace == NAMESPACE && name == NAME {
+            if is_note && namespace == NAMESPACE && (name == NAME || name == ENDED_NAME) {
                 continue;
             }
             // Written again by a restore, these would empty the trash again, or be an action or a restore that nobody has made.

@@ -21,12 +21,12 @@ use skein_handle::members::name_of;
 use skein_handle::peer_calls::{self, CallError};
 use skein_history::undo::DataSource;
 use skein_model::objects::persistent_volume::PersistentVolume;
-use skein_model::objects::volume_claim::ClaimFlag;
 use skein_model::objects::volume_claim::revival::{
     EntriesByNode, FormerClaim, RevivalChoice, RevivalObstacle, RevivalSource, VolumeRebinding, VolumeType,
 };
 use skein_model::objects::volume_claim::snapshots::directories::DirectoryHold;
 use skein_model::objects::volume_claim::trash::{TrashEntry, TrashStage};
+use skein_model::objects::volume_claim::{ClaimFlag, snapshots};
 use skein_model::request::{Durability, WriteOp};
 use skein_primitives::NodeId;
 use skein_values::volumes::VolumeUse;
@@ -349,7 +349,11 @@ impl ClaimData for StorageService {
         accept_stale: bool,
         data: Option<DataSource>,
     ) -> BoxFuture<'_, Result<Vec<LeafEdit>, DataError>> {
-        self.revive_data(FormerClaim::from_key(claim.key, &claim.leaves), new, accept_stale, data).boxed()
+        // Backups find a volume by its claim's name, so the successor is in the same ones.
+        let path = snapshots::note_backup(0).path;
+        let backup_note = claim.leaves.get(&path).cloned().map(|value| LeafEdit { path, value: Some(value) });
+        let revived = self.revive_data(FormerClaim::from_key(claim.key, &claim.leaves), new, accept_stale, data);
+        revived.map(|edits| Ok(edits?.into_iter().chain(backup_note).collect())).boxed()
     }
 
     fn check_snapshot(&self, snapshot: RevivalSource) -> BoxFuture<'_, Result<(), DataError>> {

@@ -28,7 +28,7 @@ use crate::retention::{PruneSelection, prune};
 use crate::routine::ScheduleNote;
 use crate::uploads::UploadQueue;
 use crate::volume::BackupVolume;
-use crate::{chunker, place_review, size};
+use crate::{chunker, contents, place_review, size};
 
 /// The most things that a backup names as left out; the others are counted.
 const MAX_LEFT_OUT: usize = 200;
@@ -194,7 +194,7 @@ async fn send(
     }
     note_claims(&mut state, &volumes);
     volumes.retain(|volume| !volume.is_absent());
-    let objects = state.objects.len();
+    let (objects, namespaces) = (state.objects.len(), Some(contents::from_objects(&state.objects)));
     let ids = send_state(uploads, state).await?;
     uploads.wait_for_all_but(0).await?;
     let summary = BackupSummary {
@@ -205,9 +205,8 @@ async fn send(
         volume_bytes: volumes.iter().map(SavedVolume::data_bytes).sum(),
         sent_bytes: uploads.sent_bytes,
     };
-    let routine = options.routine.clone();
-    let notes =
-        ManifestNotes { only: options.volumes.clone(), gaps, images, left_out, routine, ..ManifestNotes::default() };
+    let (only, routine) = (options.volumes.clone(), options.routine.clone());
+    let notes = ManifestNotes { only, gaps, images, left_out, namespaces, routine, ..ManifestNotes::default() };
     Ok(Manifest { summary, state: ids, volumes, notes })
 }
 

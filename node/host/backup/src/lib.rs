@@ -17,6 +17,7 @@ mod capture;
 mod check;
 mod chunker;
 mod cluster;
+mod contents;
 mod create;
 mod error;
 mod files;
@@ -46,6 +47,7 @@ pub use cluster::{
     BackupCluster, CandidateNode, ClusterState, DuplexStream, FillMode, PathOccupant, ProgressSink, ReplicaImport,
     StatusError, VolumeDisplacement, WriterPause,
 };
+pub use contents::{BackupContents, NamespaceContents, VolumeContents};
 pub use create::{BackupOptions, create};
 pub use error::{Error, Result};
 pub use health::BackupHealth;

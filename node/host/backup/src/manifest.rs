@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::contents::{BackupContents, NamespaceContents};
 use crate::error::{Error, Result};
 use crate::folder::{EMPTY_BYTES, END_BYTES};
 use crate::keys::ChunkId;
@@ -44,6 +45,9 @@ pub(crate) struct ManifestNotes {
     /// What it leaves out by design, each as a sentence.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) left_out: Vec<String>,
+    /// What its objects are. `None` in a backup from before 0.7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) namespaces: Option<Vec<NamespaceContents>>,
     /// Whether it came out of its schedule's rhythm, so that retention does not count it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_extra: bool,
@@ -141,6 +145,12 @@ impl Manifest {
         }
         legacy::upgrade(&mut manifest);
         Some(manifest)
+    }
+
+    pub(crate) fn contents(&self) -> BackupContents {
+        let volumes = self.volumes.iter().filter(|volume| !volume.is_absent());
+        let volumes = volumes.map(|volume| (volume.namespace.as_str(), volume.name.as_str(), volume.data_bytes()));
+        BackupContents::new(self.notes.namespaces.as_deref(), volumes)
     }
 
     /// All its chunks, some more than once.

@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 
 use crate::archive_stream::ArchiveChunks;
 use crate::chunker::MAX_CHUNK_BYTES;
+use crate::contents::BackupContents;
 use crate::error::{Error, Result, blocking};
 use crate::files;
 use crate::keys::{ChunkId, KeyFile, SecretKey, WriterKey};
@@ -280,13 +281,14 @@ impl Repository {
         Ok(self.storage.names().await?.into_iter().collect())
     }
 
-    /// A backup's summary, and the volumes and images that it should have and lacks, each with the reason.
+    /// A backup's summary, what it holds, and the volumes and images that it should have and lacks, each with the reason.
     ///
     /// # Errors
     /// When its manifest is missing or damaged.
-    pub async fn summary_and_gaps(&self, name: &str) -> Result<(BackupSummary, Vec<String>)> {
-        let Manifest { summary, notes, .. } = self.manifest(name).await?;
-        Ok((summary, notes.gaps))
+    pub async fn describe(&self, name: &str) -> Result<(BackupSummary, BackupContents, Vec<String>)> {
+        let manifest = self.manifest(name).await?;
+        let contents = manifest.contents();
+        Ok((manifest.summary, contents, manifest.notes.gaps))
     }
 
     /// The name of the backup that was asked for, by default the newest.

@@ -56,16 +56,16 @@ impl StorageService {
             DataLocation::Nodes(nodes) => nodes.into_iter().collect(),
         };
         let unreachable = |node: &NodeId| {
-            error(
-                &claim.key,
-                &format!("is on {}, which cannot be reached; undo again when that is back", members.name(node)),
-            )
+            let name = members.name(node);
+            let advice =
+                format!("try again when it is back or, if it is gone for good, after `sudo skein remove {name}`");
+            error(&claim.key, &format!("is on {name}, which cannot be reached; {advice}"))
         };
         if let Some(node) = nodes.iter().find(|node| !members.alive.contains(node)) {
             return Err(unreachable(node));
         }
         if claim.replicas.is_some() && !members.is_quorate {
-            return Err(error(&claim.key, "needs a majority of the voters; undo again when that can be reached"));
+            return Err(error(&claim.key, "needs a majority of the voters; try again when that can be reached"));
         }
         let keys = vec![claim.key.clone()];
         let (_, silent) = self.query_trashes(nodes.clone(), &TrashRequest::Find(keys.clone())).await;

@@ -335,7 +335,9 @@ pub(super) async fn plan<'a>(
         plan.order_for_rollback();
     }
     if !plan.displaced.is_empty() {
-        plan.displacement = cluster.displace(plan.displaced.clone(), true).await?;
+        let advice = "To get the backup's data now, restore it under another name (--as)";
+        let displacement = cluster.displace(plan.displaced.clone(), true).await;
+        plan.displacement = displacement.map_err(|error| Error::Other(format!("{error}. {advice}")))?;
     }
     Ok(plan)
 }

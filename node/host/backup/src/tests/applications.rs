@@ -193,3 +193,23 @@ async fn a_restore_keeps_a_live_lock_and_a_policy_that_has_become_retain() {
     assert_eq!(live.log.take(), ["Create PersistentVolume"]);
     assert_eq!(live.bodies.lock().unwrap()[0]["spec"]["persistentVolumeReclaimPolicy"], "Retain");
 }
+
+#[tokio::test]
+async fn a_backup_lists_its_workloads_and_says_which_volumes_have_data() {
+    let (shelf, source) = (Shelf::new().await, Fake::shop());
+    let options = BackupOptions { volumes: Some(vec!["shop/www".into()]), ..BackupOptions::default() };
+    let backup = shelf.attempt(&source, 0, options).await.0.unwrap();
+    let mut manifest = shelf.repository.manifest(&backup.name).await.unwrap();
+    let volumes = |contents: &BackupContents| {
+        Vec::from_iter(
+            contents.namespaces[0].volumes.iter().map(|volume| format!("{} {:?}", volume.name, volume.bytes)),
+        )
+    };
+    let contents = manifest.contents();
+    assert_eq!(contents.namespaces[0].workloads, ["db"]);
+    assert_eq!(volumes(&contents), ["db-0 None", "www Some(5)"]);
+
+    manifest.notes.namespaces = None;
+    assert!(manifest.contents().has_only_volumes);
+    assert_eq!(volumes(&manifest.contents()), ["www Some(5)"]);
+}

@@ -80,7 +80,7 @@ async fn a_replicated_volume_counts_with_its_data_and_not_with_its_capacity() {
     for after_ms in [0, 1] {
         let backup = shelf.back_up(&shop, after_ms, None).await;
         assert_eq!(backup.volume_bytes, 2 * EXTENT_BYTES as u64);
-        assert_eq!(shelf.repository.summary_and_gaps(&backup.name).await.unwrap().0, backup);
+        assert_eq!(shelf.repository.describe(&backup.name).await.unwrap().0, backup);
     }
 }
 

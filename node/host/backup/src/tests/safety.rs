@@ -59,7 +59,7 @@ async fn a_missing_directory_fails_the_backup_by_name_and_the_rest_is_saved() {
     );
     assert!(shelf.problems().await[0].starts_with("it lacks volume shop/www"));
     let newest = shelf.repository.names().await.unwrap().pop().unwrap();
-    assert!(shelf.repository.summary_and_gaps(&newest).await.unwrap().1[0].starts_with("volume shop/www"));
+    assert!(shelf.repository.describe(&newest).await.unwrap().2[0].starts_with("volume shop/www"));
 
     let lines = shelf.restore(&empty, &RestoreSelection::All).await.unwrap().join("\n");
     let done = empty.log.take().join(", ");
