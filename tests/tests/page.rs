@@ -22,6 +22,7 @@ mod bookmark;
 mod driver;
 mod first_hour;
 mod night;
+mod outcomes;
 mod projects;
 mod tunnel;
 mod verbs;

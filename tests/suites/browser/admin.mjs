@@ -36,6 +36,12 @@ const listed = async command => JSON.parse(await run(`skein ${command} -o json 2
 const fill = (user, label, value) => user.find('#ask').getByLabel(label, { exact: true }).fill(value);
 const status = (promise, code) => assert.rejects(promise, error => error.message.includes(`: ${code} `));
 
+/** Waits until a form is rejected, and cancels it. */
+async function isRejected(user, ...texts) {
+  await user.sees('#ask[open] .failure', ...texts);
+  await user.answer('Cancel');
+}
+
 /** Waits for the end of an action, and closes its dialog. */
 async function ends(user, ...texts) {
   await user.sees('#ask[open] :is(.outcome, .failure)');
@@ -95,7 +101,7 @@ async function setUpBackups({ user }) {
 async function chooseBackup(user, passphrase, index = 0) {
   await user.go(VOLUME);
   await user.press('Restore');
-  await user.find('#ask select').selectOption({ index });
+  await user.find('#ask select').first().selectOption({ index });
   await fill(user, 'Passphrase', passphrase);
   await user.answer('Review');
 }
@@ -103,7 +109,7 @@ async function chooseBackup(user, passphrase, index = 0) {
 async function restore({ user }) {
   await writeRows('ann bob');
   await chooseBackup(user, PASSPHRASE);
-  await user.sees('#ask', 'The present volume goes to the trash', 'This restarts db-0', 'with its data');
+  await user.sees('#ask', `The present volume of shop/${CLAIM} goes to the trash`, 'This restarts db-0', 'with its data');
   await user.look('restore-plan');
   await hasRows('ann bob');
   await user.answer('Restore');
@@ -119,17 +125,20 @@ async function notifications({ user }) {
     response.writeHead(request.url === `/${TOPIC}` ? 204 : 404).end();
   });
   await once(receiver.listen(0, s3Address).unref(), 'listening');
-  const add = async path => {
-    await user.press('Add a target');
-    await fill(user, 'Its URL', `http://${s3Address}:${receiver.address().port}/${path}`);
-    await user.answer('Test and add');
-  };
+  const urlOf = path => `http://${s3Address}:${receiver.address().port}/${path}`;
   await user.go('notifications');
-  user.expectedStatus = 422;
-  await add('mistyped');
-  await ends(user, 'the test message', 'failed');
-  await add(TOPIC);
-  await ends(user, 'is added');
+  user.expectedStatus = 424;
+  await user.press('Add a target');
+  await fill(user, 'Its URL', urlOf('mistyped'));
+  await user.answer('Add');
+  await user.sees('#ask[open] .failure', 'the test message', 'failed');
+  assert.doesNotMatch(await user.find('#ask').textContent(), /--no-test/);
+  assert.equal(await user.find('#ask input[type=url]').inputValue(), urlOf('mistyped'));
+  await user.look('notifications-failed-test');
+  await fill(user, 'Its URL', urlOf(TOPIC));
+  await user.answer('Add');
+  await user.press('Close', user.find('.note', 'is added'));
+  await user.sees('.targets h2', `:${receiver.address().port}/…-url`);
   user.expectedStatus = undefined;
   await user.press('Send a test');
   await ends(user, 'has taken the test message');
@@ -211,7 +220,7 @@ async function barePod({ user, api }) {
   await api.create(`${CORE}/pods`, { metadata: { name: 'bare' }, spec: { containers, volumes, terminationGracePeriodSeconds: 1 } });
   await until('it runs', async () => (await api.get(`${CORE}/pods/bare`)).status.phase === 'Running');
   await chooseBackup(user, PASSPHRASE);
-  await ends(user, 'Pod shop/bare uses one');
+  await isRejected(user, 'Pod shop/bare uses one');
   await api.delete(`${CORE}/pods/bare`);
   await until('it is gone', async () => (await api.get(`${CORE}/pods`)).items.length === 1);
 }
@@ -244,7 +253,7 @@ async function backUpAndRestoreCopies({ user }) {
   assert.equal((await listed('backup list')).length, 2);
   await writeRows('ann bob cy');
   await chooseBackup(user, 'wrong');
-  await ends(user, 'the passphrase does not open', MARKUP);
+  await isRejected(user, 'the passphrase does not open', MARKUP);
 
   // A damaged backup costs no data.
   await chooseBackup(user, PASSPHRASE);
@@ -321,7 +330,7 @@ async function bucket({ user }) {
   await user.answer('Back up and schedule');
   await ends(user, 'The first backup is made');
   assert.match(await run('skein backup list'), /to s3:\/\/sound\/backups, keeping 28/);
-  const shown = await user.page.evaluate(async () => JSON.stringify(await (await import('./backups.js')).readSchedule()));
+  const shown = await user.page.evaluate(async () => JSON.stringify(await (await import('./backup-jobs.js')).readSchedule()));
   assert.ok(shown.includes('s3://sound/backups') && !shown.includes(SECRET_KEY), shown);
   await user.press('End the schedule');
   await user.answer('End it');

@@ -6,8 +6,10 @@ import { h } from './dom.js';
 import { may } from './facts.js';
 import { labelled } from './parts.js';
 import { pathOf, resourceOf, sub } from './resources.js';
+import { obstacles, rollOut } from './rollout.js';
 import { link } from './routes.js';
-import { count, listed } from './words.js';
+import { field } from './task.js';
+import { count } from './words.js';
 
 const SCALABLE = new Set(['Deployment', 'StatefulSet', 'ReplicaSet', 'ReplicationController']);
 const RESTARTABLE = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
@@ -26,19 +28,43 @@ export const mayScale = about =>
   SCALABLE.has(about.kind) && may('patch', sub(resourceOf(about), 'scale'), about.namespace);
 
 export async function scale({ about, wanted }) {
+  const { autoscaler } = await obstacles(about);
+  if (autoscaler) return setScalingRange(about, autoscaler);
   const lines = [`It is set to ${count(wanted, 'pod')} now.`];
   const replicas = await ask({ title: `Scale ${about.name}`, lines, yes: 'Scale', number: wanted });
-  if (replicas === undefined) return;
-  const change = onwarning => patch(`${pathOf(about)}/scale`, 'merge', { spec: { replicas } }, { onwarning });
-  await attempt(change, `${about.name} is scaled to ${count(replicas, 'pod')}.`);
+  if (replicas !== undefined) await setReplicas(about, replicas);
+}
+
+const setReplicas = (about, replicas) =>
+  rollOut(about, 'scale', onwarning => patch(`${pathOf(about)}/scale`, 'merge', { spec: { replicas } }, { onwarning }));
+
+/** An autoscaler would revert any number of replicas but zero, so its range is changed instead. */
+async function setScalingRange(about, autoscaler) {
+  const least = field('At least', { type: 'number', min: 1, required: true, value: autoscaler.minReplicas });
+  const most = field('At most', { type: 'number', min: autoscaler.minReplicas, required: true, value: autoscaler.maxReplicas });
+  least.input.oninput = () => (most.input.min = least.input.value);
+  const lines = [`The autoscaler ${autoscaler.about.name} sets its number of pods, within this range. It leaves a stopped workload alone.`];
+  const further = 'Stop all pods';
+  const answer = await ask({ title: `Scale ${about.name}`, lines, content: [least.row, most.row], yes: 'Set the range', further });
+  if (!answer) return;
+  if (answer === further) return setReplicas(about, 0);
+  const spec = { minReplicas: least.input.valueAsNumber, maxReplicas: most.input.valueAsNumber };
+  await rollOut(about, 'scale', onwarning => patch(pathOf(autoscaler.about), 'merge', { spec }, { onwarning }));
 }
 
 export async function restart(about) {
-  const lines = ['Its pods are replaced by new ones, as in an update.'];
+  const { hold } = await obstacles(about);
+  const lines = [hold ?? 'Its pods are replaced by new ones, as in an update.'];
   if (!(await ask({ title: `Restart ${about.name}?`, lines, yes: 'Restart' }))) return;
   const annotations = { 'kubectl.kubernetes.io/restartedAt': new Date().toISOString() };
   const body = { spec: { template: { metadata: { annotations } } } };
-  await attempt(onwarning => patch(pathOf(about), 'merge', body, { onwarning }), `${about.name} is restarting.`);
+  await rollOut(about, 'restart', onwarning => patch(pathOf(about), 'merge', body, { onwarning }));
+}
+
+export async function resume(about) {
+  const lines = ['Its pods get the changes and restarts that were made while it was paused.'];
+  if (!(await ask({ title: `Resume ${about.name}?`, lines, yes: 'Resume' }))) return;
+  await rollOut(about, 'update', onwarning => patch(pathOf(about), 'merge', { spec: { paused: null } }, { onwarning }));
 }
 
 /** An image's name, and its tag without a digest. */
@@ -55,34 +81,34 @@ export async function changeImage(about, template) {
     }),
   );
   const content = fields.map(({ name, repository, input }) => labelled(`Tag of ${repository} in ${name}`, input));
+  const { hold } = await obstacles(about);
   const lines = [
-    'Its pods are replaced by ones that run the new image.',
+    hold ?? 'Its pods are replaced by ones that run the new image.',
     template.metadata?.labels?.['compose.skein.dev/project'] &&
       'The Compose file keeps its tag, so the next edit or “up” goes back to that, on the newer data. Better change the tag in the file.',
   ];
   if (!(await ask({ title: `Change the image of ${about.name}`, lines, content, yes: 'Change' }))) return;
-  const [spec, images] = [{}, []];
+  const spec = {};
   for (const { list, name, repository, tag, input } of fields) {
-    if (input.value === tag) continue;
-    images.push(`${repository}:${input.value}`);
-    (spec[list] ??= []).push({ name, image: images.at(-1) });
+    if (input.value !== tag) (spec[list] ??= []).push({ name, image: `${repository}:${input.value}` });
   }
-  if (!images.length) return tell('No tag was changed.');
+  if (!Object.keys(spec).length) return tell('No tag was changed.');
   const inner = { spec: { template: { spec } } };
   const body = about.kind === 'CronJob' ? { spec: { jobTemplate: inner } } : inner;
   const change = onwarning => patch(pathOf(about), 'strategic-merge', body, { onwarning });
-  await attempt(change, `${about.name} is changing to ${listed(images)}.`);
+  await rollOut(about, 'update', change);
 }
 
 /** Gives a Deployment the pod template of an earlier revision. */
 export async function rollBack(about, { number, images, template }) {
-  const lines = [`Its pods are replaced by ones that run ${images}, with that revision's settings.`];
+  const { hold } = await obstacles(about);
+  const lines = [hold ?? `Its pods are replaced by ones that run ${images}, with that revision's settings.`];
   if (!(await ask({ title: `Roll ${about.name} back to revision ${number}?`, lines, yes: 'Roll back' }))) return;
   const value = structuredClone(template);
   delete value.metadata?.labels?.['pod-template-hash'];
   const body = [{ op: 'replace', path: '/spec/template', value }];
   const change = onwarning => patch(pathOf(about), 'json', body, { onwarning });
-  await attempt(change, `${about.name} is rolling back to revision ${number}.`);
+  await rollOut(about, 'update', change);
 }
 
 export function deleteWorkload({ about, pods }) {
@@ -107,7 +133,9 @@ async function remove(about, lines, next) {
   // Without the policy, a Job would leave its pods behind.
   const body = { apiVersion: 'v1', kind: 'DeleteOptions', propagationPolicy: 'Background' };
   const change = onwarning => request(pathOf(about), { method: 'DELETE', body, onwarning });
-  if (await attempt(change, `${about.name} is deleted.`)) location.hash = next;
+  // The response has a deletion time while the object waits for its containers or its finalizers.
+  const outcome = response => `${about.name} is ${response.metadata?.deletionTimestamp ? 'being deleted' : 'deleted'}.`;
+  if (await attempt(change, outcome)) location.hash = next;
 }
 
 /** Settles a merge conflict by setting one of its values again. */

@@ -2,12 +2,14 @@
 
 import { patch } from './actions.js';
 import { encoded, request } from './api.js';
-import { ask, attempt, tell } from './dialogs.js';
+import { ask, attempt, messageOf, tell } from './dialogs.js';
+import { h } from './dom.js';
 import { changed } from './drawing.js';
 import { may } from './facts.js';
 import { CancelledError, runOperation } from './operation.js';
+import { notes } from './parts.js';
 import { NODES, PODS, listPath, objectPath, sub } from './resources.js';
-import { allPods } from './status.js';
+import { findWorkload } from './status.js';
 import { prepare } from './task.js';
 import { listed } from './words.js';
 
@@ -31,17 +33,16 @@ export function uncordon(name) {
 }
 
 export async function drain(name) {
-  const isLost = pod => pod.machine === name && pod.state !== 'done' && pod.workload.about.kind === 'Pod';
-  const lost = allPods().filter(isLost).map(pod => pod.name);
-  const planned = await prepare(`Drain ${name}`, () => podsToEvict(name));
+  const planned = await prepare(`Drain ${name}`, () => Promise.all([podsToEvict(name), readForecast(name)]));
   if (!planned) return;
+  const [pods, { stops, more, error }] = planned;
   const lines = [
     'Its pods are evicted, except those of DaemonSets, and it takes no new ones until you uncordon it.',
-    planned.length ? `Now that is ${listed(planned.map(pod => `${pod.namespace}/${pod.name}`))}.` : 'Now it has no such pod.',
-    'Pods with a local volume cannot start elsewhere, and wait for it.',
-    lost.length > 0 && `Nothing starts these again: ${listed(lost)}.`,
+    pods.length ? `Now that is ${listed(pods.map(pod => `${pod.namespace}/${pod.name}`))}.` : 'Now it has no such pod.',
+    error && `It is not known which of them can start elsewhere: ${messageOf(error)}`,
   ];
-  if (!(await ask({ title: `Drain ${name}?`, lines, yes: 'Drain', harmful: lost.length > 0 }))) return;
+  const content = [notes(stops.map(stop => `${stopped(stop)} will stop: ${stop.why}.`), 'bad'), more > 0 && h('p', {}, `${more} more will stop.`)];
+  if (!(await ask({ title: `Drain ${name}?`, lines, content, yes: 'Drain', harmful: stops.length > 0 || Boolean(error) }))) return;
   const onprogress = text => {
     if (drains.has(name)) drains.set(name, text);
     changed();
@@ -57,6 +58,15 @@ export async function drain(name) {
   }
   drains.delete(name);
   changed();
+}
+
+/** What cannot start elsewhere. A drain must be possible without that, as during an election. */
+const readForecast = machine => request(encoded`/skein/v1/drain-forecast?machine=${machine}`).catch(error => ({ stops: [], error }));
+
+/** Names a stop of the forecast, a Compose service by its project. */
+function stopped({ what, kind, namespace, name, remaining }) {
+  const project = findWorkload({ kind: kind.split('.')[0], namespace, name })?.project;
+  return project && remaining === 0 ? `The service ${name} of ${project}` : what;
 }
 
 /** The pods that the question names. */

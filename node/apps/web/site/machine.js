@@ -34,7 +34,7 @@ export function machinePage(name) {
     crumbs(['Machines', link('machines')]),
     top(name, line, controls(machine)),
     drains.has(name) && drainProgress(drains.get(name)),
-    troubles(trouble => isSame(trouble.about, about)),
+    troubles(trouble => isSame(trouble.about, about) || trouble.machines?.includes(name)),
     machine.reachable && h('div.load.wide', {}, machineGauges()(name)),
     machineGraphs(name),
     section('Pods', pods.length ? podList(pods, widestNamespace('list', POD_METRICS), true) : none),

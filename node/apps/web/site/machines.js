@@ -9,12 +9,18 @@ import { reach } from './reach.js';
 import { link, linkTo } from './routes.js';
 import { allPods, cluster } from './status.js';
 import { troubles } from './troubles.js';
+import { upgradeProgress } from './upgrade.js';
 import { machineGauges } from './usage.js';
 import { witness } from './witness.js';
 import { age, byName, byState, count } from './words.js';
 
 /** How many workloads a machine's row names; its own page has all. */
 const CHIPS_LIMIT = 10;
+/** The kinds of troubles that are about machines, and may name no single one. */
+const MACHINE_TROUBLES = new Set([
+  ...['unreachable', 'noMajority', 'membership', 'clone', 'daemonRestart', 'upgrade', 'stateLimit', 'stateMemory'],
+  ...['link', 'duplicateAddress', 'soleRelay', 'witness'],
+]);
 
 /** A machine's state and the word for it. */
 export function machineState({ reachable, ready, cordoned, since, roams }) {
@@ -40,12 +46,14 @@ export function machinesPage() {
   const shown = cluster.status.machines.filter(machine => fits(machine.name));
   return [
     top('Machines', [], field, inviteButton()),
-    troubles(({ about, kind }) => about?.kind === 'Node' || ['link', 'duplicateAddress', 'witness'].includes(kind)),
+    troubles(({ about, kind }) => about?.kind === 'Node' || MACHINE_TROUBLES.has(kind)),
+    upgradeProgress({ hasEnded: false }),
     shown.length ? machineList(shown) : empty('No machine matches', 'Try fewer letters.'),
     nodeHint('To invite a machine or run a drill'),
     cluster.status.machines.length > 1 && reach(),
     witness(),
     drill(),
+    upgradeProgress({ hasEnded: true }),
   ];
 }
 

@@ -1,13 +1,14 @@
 // The page of notifications: what `skein notify` does.
 
+import { tell } from './dialogs.js';
 import { h } from './dom.js';
-import { fact } from './facts.js';
+import { expireFacts, fact } from './facts.js';
 import { askNode, mayReadNode, mayUseNode, nodeHint, passwordNeeded } from './own-node.js';
 import { button, crumbs, empty, labelled, rows, soft, stateWord, top, whenAnswered } from './parts.js';
 import { link } from './routes.js';
-import { confirm, field, follow, takeSecret } from './task.js';
+import { confirm, field, fillIn, follow, takeSecret } from './task.js';
 
-/** @typedef {{ id: string, host: string, format: string, failure: string | null }} Target */
+/** @typedef {{ id: string, host: string, hint?: string, format: string, failure: string | null }} Target */
 
 const TARGETS_LIFE_MS = 3000;
 const FORMATS = [['', 'By its host'], ['ntfy', 'ntfy'], ['json', 'JSON, for Slack, Discord and Home Assistant']];
@@ -29,12 +30,15 @@ export function notificationsPage() {
 }
 
 /** @param {Target} target */
+const nameOf = ({ host, hint = '' }) => host + hint;
+
+/** @param {Target} target */
 function row(target) {
-  const { id, host, format, failure } = target;
+  const { id, format, failure } = target;
   return h(
     'li',
     { key: id },
-    h('div.name', {}, h('h2', {}, host), soft(`${id}, as ${format}`)),
+    h('div.name', {}, h('h2', {}, nameOf(target)), soft(`${id}, as ${format}`)),
     h(
       'div.lines',
       {},
@@ -48,29 +52,34 @@ async function add() {
   const title = 'Add a target';
   const url = field('Its URL', { type: 'url', required: true, placeholder: 'https://ntfy.sh/A-LONG-RANDOM-TOPIC' });
   const format = /** @type {HTMLSelectElement} */ (h('select', {}, FORMATS.map(([value, text]) => h('option', { value }, text))));
-  const lines = ['It gets a test message, and is added if it takes that. The URL is kept in a Secret, and only its host is shown.'];
-  const isWanted = await confirm({ title, lines, content: [url.row, labelled('Format', format)], yes: 'Test and add' });
-  const request = { url: takeSecret(url), format: format.value || null, test: true };
-  if (!isWanted) return;
-  await follow(title, async () => {
-    const [{ host }] = await notify({ add: request });
-    return { text: `${host} has taken the test message, and is added. See that the message has reached you.` };
+  const isTested = /** @type {HTMLInputElement} */ (h('input', { type: 'checkbox', checked: true }));
+  const lines = ['The URL is kept in a Secret. Only its host and its last characters are shown.'];
+  const content = [url.row, labelled('Format', format), h('label.check', {}, isTested, 'Add it only if it takes a test message')];
+  const outcome = await fillIn({ title, lines, content, yes: 'Add' }, async () => {
+    const test = isTested.checked;
+    const [target] = await notify({ add: { url: url.input.value, format: format.value || null, test } });
+    expireFacts();
+    if (!test) return `${nameOf(target)} is added, untested.`;
+    return `${nameOf(target)} has taken the test message, and is added. See that the message has reached you.`;
   });
+  takeSecret(url);
+  if (outcome) tell(outcome, { stays: true });
 }
 
 /** @param {Target} target */
-const test = ({ id, host }) =>
+const test = target =>
   follow('Send a test', async () => {
-    const [{ failure }] = await notify({ test: id });
-    if (failure) throw new Error(`The test message to ${host} failed: ${failure}`);
-    return { text: `${host} has taken the test message.` };
+    const [{ failure }] = await notify({ test: target.id });
+    if (failure) throw new Error(`The test message to ${nameOf(target)} failed: ${failure}`);
+    return { text: `${nameOf(target)} has taken the test message.` };
   });
 
 /** @param {Target} target */
-async function remove({ id, host }) {
-  if (!(await confirm({ title: `Remove ${host}?`, lines: ['It gets no further messages.'], yes: 'Remove', harmful: true }))) return;
+async function remove(target) {
+  const name = nameOf(target);
+  if (!(await confirm({ title: `Remove ${name}?`, lines: ['It gets no further messages.'], yes: 'Remove', harmful: true }))) return;
   await follow('Remove a target', async () => {
-    await notify({ remove: id });
-    return { text: `${host} is removed.` };
+    await notify({ remove: target.id });
+    return { text: `${name} is removed.` };
   });
 }

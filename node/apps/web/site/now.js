@@ -14,6 +14,7 @@ import { link } from './routes.js';
 import { session } from './session.js';
 import { cluster } from './status.js';
 import { troubles } from './troubles.js';
+import { upgradeProgress } from './upgrade.js';
 import { clock } from './words.js';
 
 const step = (title, text, ...buttons) => section(title, h('p.soft', {}, text), h('div.buttons.next', {}, buttons));
@@ -30,6 +31,7 @@ export function nowPage() {
     // A partition comes first, since it causes most troubles that come with it.
     isSplit && reach(),
     troubles(() => true, isSplit),
+    upgradeProgress({ hasEnded: false }),
     projectList(),
     workloads.length === 0 && may('create', DEPLOYMENTS, session.namespace || 'default') && startSomething(),
     machines.length === 1 && isAdministrator() && addMachine(),

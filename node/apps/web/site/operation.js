@@ -1,12 +1,13 @@
 // Has a machine run an operation, and watches it. The operation does not depend on this tab.
 
-import { isUnanswered, request } from './api.js';
+import { encoded, isUnanswered, request } from './api.js';
 import { tell, tellProgress } from './dialogs.js';
 import { h } from './dom.js';
 import { discardDraft } from './drafts.js';
 import { sleep } from './drawing.js';
 import { expireFacts, fact } from './facts.js';
 import { link } from './routes.js';
+import { until } from './task.js';
 
 /**
  * @typedef {{ phase: string, message?: string, advice?: string }} Phase
@@ -23,6 +24,7 @@ const UNAVAILABLE = 503;
 const WATCH_PATH = '/skein/v1/operations/watch';
 const WATCH_ITEM_PREFIX = 'skein.operation ';
 const LATEST_LIFE_MS = 2000;
+const RELEASING_VERBS = ['up', 'update', 'rollback'];
 
 /** @type {Record<string, [string, string] | undefined>} The words for a verb while it runs, and afterwards. */
 const VERBS = {
@@ -49,11 +51,14 @@ function titlesOf({ verb, target }) {
 /** Another command has changed the project since the preview. */
 export class StaleError extends Error {}
 
+/** Another command has stopped or replaced the services of a release that was not judged yet. */
+class InterruptedError extends Error {}
+
 /** A user has cancelled the operation. */
 export class CancelledError extends Error {}
 
 /**
- * Starts an operation, and resolves to its warnings once it has succeeded.
+ * Starts an operation, and resolves to its warnings once it has succeeded. A deployment has succeeded once its services are healthy.
  * @param {string} path
  * @param {object} body
  * @param {(text: string) => void} onprogress
@@ -64,7 +69,43 @@ export async function runOperation(path, body, onprogress, draftPage) {
   const { result, operation } = await request(path, { method: 'POST', body, isRepeatable: true });
   if (result === 'busy') throw new Error(`A command of ${operation.user} is running, so nothing is changed. Try again when it has ended.`);
   if (result === 'stale') throw new StaleError('Someone else has updated the project meanwhile, so nothing is changed. Review it again.');
-  return watch({ operation, draftPage }, onprogress);
+  const warnings = await watch({ operation, draftPage }, onprogress);
+  if (operation.verb === 'up') await awaitRelease(operation, onprogress);
+  // The project's other buttons wait for this function, and must stay usable while an update is unhealthy.
+  if (operation.verb === 'update') tellOutcome(operation, awaitRelease(operation, () => {}).then(() => warnings));
+  return warnings;
+}
+
+/**
+ * Resolves once the node has found the services of an operation's release healthy, or at once if the operation has made no release.
+ * @param {Operation} operation
+ * @param {(text: string) => void} onprogress
+ */
+async function awaitRelease(operation, onprogress) {
+  const { id, target } = operation;
+  if (!RELEASING_VERBS.includes(operation.verb)) return;
+  onprogress(`${titlesOf(operation).running}: waiting for its services to be healthy…`);
+  const { outcome, reason } = await until(async () => {
+    const { items } = await request(encoded`/skein/v1/releases?project=${target.project}&operation=${id}`);
+    return !['deploying', 'starting'].includes(items[0]?.outcome) && (items[0] ?? {});
+  });
+  expireFacts();
+  if (outcome === 'failed') throw new Error(`The new release of ${target.project} has failed: ${reason}`);
+  if (outcome === 'interrupted') throw new InterruptedError(`Another command has changed ${target.project} before its services were healthy.`);
+}
+
+/**
+ * @param {Operation} operation
+ * @param {Promise<string[]>} ended Resolves to the operation's warnings.
+ */
+async function tellOutcome(operation, ended) {
+  const { running, done } = titlesOf(operation);
+  try {
+    const warnings = await ended;
+    tell([`${done}.`, ...warnings.map(warning => `Warning: ${warning}`)].join(' '), { stays: true });
+  } catch (error) {
+    tell(`${running}: ${/** @type {Error} */ (error).message}`, { failed: !(error instanceof InterruptedError) });
+  }
 }
 
 /**
@@ -98,11 +139,11 @@ export function resumeWatches() {
     /** @type {Watch} */
     const watched = JSON.parse(sessionStorage.getItem(key) ?? '');
     if (watchedIds.has(watched.operation.id)) continue;
-    const { running, done } = titlesOf(watched.operation);
-    watch(watched, tellProgress).then(
-      warnings => tell([`${done}.`, ...warnings.map(warning => `Warning: ${warning}`)].join(' '), { stays: true }),
-      error => tell(`${running}: ${error.message}`, { failed: true }),
-    );
+    const ended = watch(watched, tellProgress).then(async warnings => {
+      await awaitRelease(watched.operation, tellProgress);
+      return warnings;
+    });
+    tellOutcome(watched.operation, ended);
   }
 }
 

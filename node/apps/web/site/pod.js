@@ -7,7 +7,7 @@ import { eventsAbout } from './events.js';
 import { workloadGraphs } from './graphs.js';
 import { logs } from './logs.js';
 import { annotations, button, crumbs, facts, linkButton, loading, missing, section, stateWord, top } from './parts.js';
-import { why } from './pods.js';
+import { failingProbes, why } from './pods.js';
 import { PODS, objectPath } from './resources.js';
 import { link, linkTo, yamlLink } from './routes.js';
 import { allPods, isSame } from './status.js';
@@ -38,6 +38,7 @@ export function podPage(namespace, name) {
     crumbs(['Workloads', link('workloads')], owner && [owner.name, linkTo(owner)]),
     top(name, line, linkButton('YAML', yamlLink(about)), mayDelete(about) && button('Delete', remove)),
     troubles(one => isSame(one.about, about) || (one.pod === name && one.about?.namespace === namespace)),
+    listed && failingProbes([listed]),
     listed && crashNotice(listed.workload.about, name),
     why(about, [listed?.word]),
     logs(about, [pod]),

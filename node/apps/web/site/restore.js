@@ -1,59 +1,111 @@
-// Gives a volume the data that it has in a backup.
+// Restores a project, a namespace or one volume from a backup, as `skein restore` does.
 
-import { shownJob, usableSchedule } from './backups.js';
-import { readClaim } from './convert.js';
+import { shownJob } from './backup-jobs.js';
 import { h } from './dom.js';
-import { mayUseNode } from './own-node.js';
-import { button, labelled } from './parts.js';
-import { confirm, field, follow, prepare, progress, takeSecret, until } from './task.js';
+import { labelled } from './parts.js';
+import { link } from './routes.js';
+import { confirm, field, fillIn, follow, takeSecret } from './task.js';
 import { listed, moment } from './words.js';
 
-/** @typedef {import('./convert.js').Place} Place */
+/**
+ * @typedef {{ namespace: string, name?: string }} Selection Without a volume's `name`, it is the whole namespace.
+ * @typedef {Selection & { backup: string, passphrase: string, keepData?: boolean, renameTo?: string }} RestoreRequest
+ * @typedef {{ changes: number, filled: string[], fates: [string, string][], restarts: string[] }} RestoreSummary
+ */
 
-/** How long a claim whose data has arrived may take to be bound. */
-const BOUND_TIMEOUT_MS = 120_000;
+const MODES = {
+  replace: 'As it was, with its data',
+  keep: 'Keep the present data',
+  rename: 'Under another name',
+};
 
-/** @param {Place} volume */
-export const restoreButton = volume => mayUseNode() && button('Restore', () => restore(volume));
+/** @type {(request: RestoreRequest, dryRun: boolean, show?: import('./task.js').Show) => Promise<{ result: RestoreSummary, lines: unknown }>} */
+const send = (request, dryRun, show) => shownJob({ restore: { ...request, dryRun } }, show, dryRun);
 
 /**
- * Resolves to the chosen backup and the passphrase, or to undefined.
- * @param {string} title
- * @param {import('./backups.js').Schedule} schedule
+ * @param {Selection} selection
+ * @param {unknown[]} backupOptions
  */
-async function choose(title, { place, backups }) {
-  const options = backups.flatMap(({ name, summary }) => (summary ? h('option', { value: name }, `${moment(summary.time_ms)} (${name})`) : []));
-  if (!options.length) return void (await confirm({ title, lines: [`There is no intact backup in ${place}.`] }));
-  const backup = /** @type {HTMLSelectElement} */ (h('select', {}, options));
-  const secret = field('Passphrase', { type: 'password', required: true });
-  const content = [labelled('Backup', backup), secret.row];
-  const isWanted = await confirm({ title, lines: [`From ${place}. Nothing changes before you have seen the plan.`], content, yes: 'Review' });
-  const passphrase = takeSecret(secret);
-  return isWanted ? { backup: backup.value, passphrase } : undefined;
+function restoreForm({ namespace, name }, backupOptions) {
+  const backup = /** @type {HTMLSelectElement} */ (h('select', {}, backupOptions));
+  const modes = Object.entries(MODES).filter(([value]) => !name || value !== 'keep');
+  const mode = /** @type {HTMLSelectElement} */ (h('select', {}, modes.map(([value, text]) => h('option', { value }, text))));
+  const rules = { pattern: '[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?', title: 'Lower-case letters, digits and -', required: true };
+  const newName = field(name ? 'New name' : 'New name, for its volumes only', { value: `${name ?? namespace}-restored`, ...rules });
+  const renaming = /** @type {HTMLElement} */ (h('div', {}, newName.row));
+  mode.onchange = () => {
+    renaming.hidden = newName.input.disabled = mode.value !== 'rename';
+  };
+  mode.dispatchEvent(new Event('change'));
+  const passphrase = field('Passphrase', { type: 'password', required: true });
+  /** @returns {RestoreRequest} */
+  const read = () => ({
+    ...{ namespace, name, backup: backup.value, passphrase: passphrase.input.value },
+    ...(mode.value === 'keep' && { keepData: true }),
+    ...(mode.value === 'rename' && { renameTo: name ? `${namespace}/${newName.input.value}` : newName.input.value }),
+  });
+  return { content: [labelled('Backup', backup), labelled('How', mode), renaming, passphrase.row], read, passphrase };
 }
 
-/** @param {Place} volume */
-async function restore(volume) {
-  const title = `Restore ${volume.name}`;
-  const schedule = await usableSchedule(title);
-  const chosen = schedule && (await choose(title, schedule));
-  if (!chosen) return;
-  const job = (/** @type {boolean} */ dryRun) => ({ restore: { ...volume, ...chosen, dryRun } });
-  const plan = await prepare(title, () => shownJob(job(true)));
-  if (!plan) return;
-  /** @type {{ fate: string | null, restarts: string[] }} */
-  const { fate, restarts } = plan.result;
-  const lines = [
-    'It gets the data, the class and the size that it had then, without what was written since.',
-    fate && `The present volume ${fate}.`,
+/**
+ * @param {import('./backup-jobs.js').Schedule} schedule
+ * @param {Selection} selection
+ * @param {string} [chosenBackup] By default the newest.
+ */
+export async function restore({ place, backups }, selection, chosenBackup) {
+  const title = `Restore ${selection.name ?? selection.namespace}`;
+  const options = backups.flatMap(({ name, summary }) =>
+    summary ? h('option', { value: name, selected: name === chosenBackup }, `${moment(summary.time_ms)} (${name})`) : [],
+  );
+  if (!options.length) return void (await confirm({ title, lines: [`There is no intact backup in ${place}.`] }));
+  const { content, read, passphrase } = restoreForm(selection, options);
+  const lines = [`From ${place}. Nothing changes before you have seen the plan.`];
+  const planned = await fillIn({ title, lines, content, yes: 'Review' }, async () => {
+    const request = read();
+    return { request, ...(await send(request, true)) };
+  });
+  takeSecret(passphrase);
+  if (!planned) return;
+  const { request, result: plan } = planned;
+  if (plan.changes === 0) {
+    return void (await confirm({ title, lines: ['This would change nothing.'], content: h('div.wide', {}, planned.lines) }));
+  }
+  const details = h('div.wide', {}, planned.lines);
+  if (!(await confirm({ title: `${title}?`, lines: describe(request, plan), content: details, yes: 'Restore', harmful: true }))) return;
+  await follow(title, async show => outcome(request, await send(request, false, show)));
+}
+
+/**
+ * @param {RestoreRequest} request
+ * @param {RestoreSummary} plan
+ */
+function describe({ namespace, name, renameTo }, { filled, fates, restarts }) {
+  if (renameTo) {
+    const next = !name && `No services are restored, since they would take the original's ports. Deploy a Compose file as ${renameTo} to use the data.`;
+    return [`${listed(filled)} will have the data from the backup. ${name ?? namespace} stays as it is.`, next];
+  }
+  return [
+    !name && `${namespace} gets the services and settings that it had then.`,
+    filled.length > 0 && `${listed(filled)} will have the data, the class and the size from then, without what was written since.`,
+    ...fates.map(([claim, fate]) => `The present volume of ${claim} ${fate}.`),
     restarts.length > 0 && `This restarts ${listed(restarts)}.`,
   ];
-  const content = h('div.wide', {}, plan.lines);
-  if (!(await confirm({ title: `${title}?`, lines, content, yes: 'Restore', harmful: true }))) return;
-  await follow(title, async show => {
-    const { lines: details } = await shownJob(job(false), show);
-    const waiting = progress(show, BOUND_TIMEOUT_MS);
-    await until(async () => (await readClaim(volume)).status?.phase === 'Bound' || waiting('Its data has arrived, and it is not ready yet.'));
-    return { text: `${volume.name} is restored.${fate ? ' Undo in the history takes that back.' : ''}`, details };
-  });
+}
+
+/**
+ * @param {RestoreRequest} request
+ * @param {{ result: RestoreSummary, lines: unknown }} response
+ */
+function outcome({ namespace, name, renameTo }, { result, lines }) {
+  if (result.changes === 0) return { text: 'Nothing was changed.', isWarning: true, details: lines };
+  const restored = renameTo ? `The data is restored as ${listed(result.filled)}.` : `${name ?? namespace} is restored.`;
+  const [text, page] = name || renameTo ? ['Volumes', 'volumes'] : ['Workloads', 'workloads'];
+  const onpress = () => {
+    /** @type {HTMLDialogElement} */ (document.getElementById('ask')).close();
+    location.hash = link(page);
+  };
+  return {
+    text: `${restored}${result.fates.length ? ' Undo in the history takes that back.' : ''}`,
+    details: [h('p', {}, 'See ', h('a.outside', { href: link(page), onpress }, text), '.'), lines],
+  };
 }

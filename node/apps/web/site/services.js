@@ -2,12 +2,12 @@
 
 import { h } from './dom.js';
 import { empty, filter, rows, section, soft, stateWord, top, whenLoaded } from './parts.js';
-import { ENDPOINT_SLICES, INGRESSES, SERVICES } from './resources.js';
+import { INGRESSES, SERVICES } from './resources.js';
 import { yamlLink } from './routes.js';
 import { cluster, isSame } from './status.js';
 import { troubles } from './troubles.js';
 import { watched, watchedWidely } from './watch.js';
-import { byMetadata, count, listed } from './words.js';
+import { byMetadata, listed } from './words.js';
 
 /** How many ports of a Service, and how many routes of an Ingress, are shown; the others are counted. */
 const LINES_LIMIT = 20;
@@ -21,7 +21,7 @@ const lanNameOf = ({ metadata }) => metadata.annotations?.['skein.dev/lan-name']
 
 export function servicesPage(initialFilter) {
   const [services, ingresses] = [watchedWidely(SERVICES), watchedWidely(INGRESSES)];
-  const endpoints = endpointStates(services, watchedWidely(ENDPOINT_SLICES));
+  const endpoints = endpointStates(services);
   const { field, fits, text } = filter('Filter services', initialFilter);
   const matches = object => {
     const hosts = (object.spec?.rules ?? []).map(rule => rule.host);
@@ -55,27 +55,18 @@ export function addresses(namespace, labels) {
     const paths = (spec.rules ?? []).flatMap(rule => rule.http?.paths ?? []);
     return isOwn(spec.defaultBackend) || paths.some(path => isOwn(path.backend));
   });
-  const endpoints = endpointStates(services, watched(ENDPOINT_SLICES, namespace));
+  const endpoints = endpointStates(services);
   const row = object => (own.includes(object) ? serviceRow(object, endpoints) : ingressRow(object, endpoints, isOwn));
   return section('Address', rows('ul.entries.addresses', [...ingresses.sort(byMetadata), ...own], row));
 }
 
 /** A function from a Service's namespace and name to its state and the word for it; false while that is unknown. */
-function endpointStates(services, slices) {
-  const byName = new Map(services.items.map(one => [`${one.metadata.namespace}/${one.metadata.name}`, one]));
-  const serviceOf = ({ metadata }) => `${metadata.namespace}/${metadata.labels?.['kubernetes.io/service-name']}`;
-  const slicesOf = Map.groupBy(slices.items, serviceOf);
+function endpointStates(services) {
+  const names = new Set(services.items.map(({ metadata }) => `${metadata.namespace}/${metadata.name}`));
+  const states = new Map((cluster.status.services ?? []).map(state => [`${state.about.namespace}/${state.about.name}`, state]));
   return (namespace, name) => {
-    if ([services, slices].some(list => !list.loaded || list.forbidden)) return false;
-    const service = byName.get(`${namespace}/${name}`);
-    if (!service) return { state: 'bad', word: 'no such Service' };
-    if (service.spec.type === 'ExternalName') return { state: 'ok', word: 'an alias' };
-    const all = (slicesOf.get(`${namespace}/${name}`) ?? []).flatMap(slice => slice.endpoints ?? []);
-    // An endpoint is in several slices if its ports differ.
-    const distinct = endpoints => new Set(endpoints.map(endpoint => endpoint.addresses?.[0])).size;
-    const [ready, total] = [distinct(all.filter(endpoint => endpoint.conditions?.ready !== false)), distinct(all)];
-    if (!ready) return { state: 'bad', word: 'no ready endpoint' };
-    return { state: ready < total ? 'busy' : 'ok', word: `${ready} of ${count(total, 'endpoint')} ready` };
+    const isMissing = services.loaded && !services.forbidden && !services.cut && !names.has(`${namespace}/${name}`);
+    return isMissing ? { state: 'bad', word: 'no such Service' } : (states.get(`${namespace}/${name}`) ?? false);
   };
 }
 
@@ -147,5 +138,6 @@ function ingressRow(ingress, endpoints, isShown = () => true) {
     ...routes,
     spec.defaultBackend && isShown(spec.defaultBackend) && line('Anything else', spec.defaultBackend),
     addresses.length > 0 && h('p', {}, soft('Served at '), listed(addresses)),
+    h('p', {}, h('a.outside', { href: yamlLink({ ...metadata, kind: 'Ingress' }) }, 'Requests, errors and latency')),
   ]);
 }

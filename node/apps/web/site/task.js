@@ -1,7 +1,7 @@
 // The dialogs of an action that takes a while: getting its plan, agreeing to that, and following it to its end.
 
 import { Failure, isUnanswered } from './api.js';
-import { ask, tell } from './dialogs.js';
+import { ask, failure, messageOf, tell } from './dialogs.js';
 import { h, morph } from './dom.js';
 import { changed, sleep } from './drawing.js';
 import { expireFacts } from './facts.js';
@@ -13,6 +13,8 @@ import { labelled, notes } from './parts.js';
  * @typedef {{ title: string, lines: unknown[], yes?: string, harmful?: boolean, content?: unknown }} Question
  */
 
+export { messageOf };
+
 const POLL_MS = 500;
 /** For how long a machine may be silent while an action is followed. A daemon restarts in less. */
 const SILENCE_LIMIT_MS = 20_000;
@@ -22,6 +24,15 @@ const SILENCE_LIMIT_MS = 20_000;
  * @param {Question} question
  */
 export const confirm = async question => Boolean(await ask(/** @type {Parameters<typeof ask>[0]} */ (question)));
+
+/**
+ * Asks for a form, which stays open until `onsubmit` has succeeded. Resolves to the result of that, or to undefined if the user cancels.
+ * @template T
+ * @param {Question} question
+ * @param {() => Promise<T>} onsubmit
+ * @returns {Promise<T | undefined>}
+ */
+export const fillIn = (question, onsubmit) => ask(/** @type {any} */ ({ ...question, onsubmit }));
 
 /**
  * A labelled input, with its `row` and the `input` itself.
@@ -44,12 +55,6 @@ export function takeSecret({ input }) {
   return value;
 }
 
-/** @param {unknown} error */
-export function messageOf(error) {
-  const message = error instanceof Error ? error.message : String(error);
-  return message.endsWith('.') ? message : `${message}.`;
-}
-
 /** @param {string} title */
 function open(title) {
   const frame = (/** @type {unknown[]} */ content) => h('div.task.wide', { role: 'status' }, content);
@@ -64,9 +69,6 @@ function open(title) {
   };
   return dialog;
 }
-
-/** @param {unknown} error */
-const failure = error => h('div.failure', {}, notes([messageOf(error)], 'bad'));
 
 /**
  * Resolves to what `work` finds out without changing anything. Undefined: the user has left, or has been shown why it failed.

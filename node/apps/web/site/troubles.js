@@ -37,10 +37,11 @@ function trouble(one) {
   const text = [
     h('h3', {}, title),
     h('p', {}, [detail, !sides && advice].filter(Boolean).join(' ')),
+    one.probeOutput && h('pre.output', {}, one.probeOutput),
     sides,
     merges.length > 0 && foldable(id, 'Field by field', fields),
     !sides && one.command && command(one.command),
-    cause && h('p', {}, `Cause: ${cause.title}`),
+    cause && h('p', {}, `Cause: ${cause.title} ${cause.advice}`),
     one.effects > 0 && effects(one),
   ];
   const buttons = h('div.buttons', {}, state !== 'split' && remedies(one));

@@ -1,7 +1,7 @@
 // The page of volumes: each claim, who uses it, and where its data is.
 
 import { encoded } from './api.js';
-import { backUpButton } from './backups.js';
+import { backUpButton, restoreButton } from './backups.js';
 import { conditionOf, convertButton } from './convert.js';
 import { h } from './dom.js';
 import { polled } from './facts.js';
@@ -9,7 +9,6 @@ import { volumeGraph } from './graphs.js';
 import { isAdministrator, nodeHint } from './own-node.js';
 import { crumbs, empty, filter, linkButton, missing, rows, soft, stateWord, top, whenLoaded } from './parts.js';
 import { CLAIMS, PODS, VOLUMES } from './resources.js';
-import { restoreButton } from './restore.js';
 import { historyLink, link, yamlLink } from './routes.js';
 import { cluster, isSame } from './status.js';
 import { troubles } from './troubles.js';
@@ -37,10 +36,14 @@ export function claimRows(allPods, heading, namespace = '', name = '') {
   const users = usersByClaim(allPods);
   const measured = cluster.status.volumes ?? [];
   const fills = new Map(measured.map(({ about, fill }) => [`${about.namespace}/${about.name}`, fill]));
+  const states = new Map((cluster.status.claims ?? []).map(state => [`${state.about.namespace}/${state.about.name}`, state]));
   return claim => {
     const key = `${claim.metadata.namespace}/${claim.metadata.name}`;
     const pods = (users.get(key) ?? []).map(({ pod }) => pod);
-    return claimRow(claim, volumes.get(claim.spec.volumeName), pods, dataLines(uses.get(key), fills.get(key)), heading);
+    // The watch may know of a new claim before the status does.
+    const state = h('p', {}, states.has(key) ? stateWord(states.get(key)) : claim.status?.phase);
+    const lines = [state, formerPath(claim), dataLines(uses.get(key), fills.get(key)), copies(claim)];
+    return claimRow(claim, [lines, location(volumes.get(claim.spec.volumeName)), usedBy(pods)], heading);
   };
 }
 
@@ -60,7 +63,7 @@ export function volumePage(namespace, name) {
   return [
     crumbs(['Volumes', link('volumes')]),
     top(name, [h('span', {}, `Volume in ${namespace}`)], controls),
-    troubles(trouble => isSame(trouble.about, about)),
+    troubles(trouble => isSame(trouble.about, about) || keepsDataAway(trouble, claim => isSame(claim.about, about))),
     whenLoaded(list, 'volumes', () => [rows('ul.entries.volumes', list.items, row), volumeGraph(namespace, name)]),
     nodeHint('To back it up or restore it'),
   ];
@@ -76,9 +79,15 @@ export function volumesPage(initialFilter) {
   const none = empty('No volumes', text ? 'None matches the filter.' : 'A Compose file\'s named volume or a PersistentVolumeClaim creates one.');
   return [
     top('Volumes', [], field, isAdministrator() && linkButton('Backups', link('backups'))),
-    troubles(({ about }) => about?.kind === 'PersistentVolumeClaim'),
+    troubles(trouble => trouble.about?.kind === 'PersistentVolumeClaim' || keepsDataAway(trouble, () => true)),
     whenLoaded(claims, 'volumes', () => (shown.length ? rows('ul.entries.volumes', shown, row) : none)),
   ];
+}
+
+/** Whether a trouble is about an unreachable machine that has data of a claim which `isShown`. */
+function keepsDataAway({ kind, machines = [] }, isShown) {
+  const isAffected = claim => isShown(claim) && claim.unreachableMachines?.some(name => machines.includes(name));
+  return kind === 'unreachable' && (cluster.status.claims ?? []).some(isAffected);
 }
 
 function usersByClaim(pods) {
@@ -105,12 +114,10 @@ function formerPath({ metadata: { annotations = {} } }) {
   return path && h('p', {}, soft(`Was the ${isFile ? 'file' : 'folder'} `), h('code', {}, original ?? path));
 }
 
-function claimRow(claim, volume, pods, data, heading) {
+function claimRow(claim, lines, heading) {
   const { metadata, spec, status } = claim;
   const size = status?.capacity?.storage ?? spec.resources?.requests?.storage;
   const kind = [size, spec.storageClassName].filter(Boolean).join(' of class ');
-  const state = h('p', {}, stateWord(claimState(claim, pods)));
-  const lines = [state, formerPath(claim), data, copies(claim), location(volume), usedBy(pods)];
   const name = h('a', { href: link('volume', metadata.namespace, metadata.name) }, metadata.name);
   return h(
     'li',
@@ -118,17 +125,6 @@ function claimRow(claim, volume, pods, data, heading) {
     h('div.name', {}, h(heading, {}, name), soft(`${kind}, in ${metadata.namespace}`)),
     h('div.lines', {}, lines),
   );
-}
-
-function claimState(claim, pods) {
-  const phase = claim.status?.phase;
-  if (claim.metadata.deletionTimestamp) return { state: 'busy', word: 'being deleted' };
-  if (phase === 'Lost') return { state: 'bad', word: 'lost its volume' };
-  if (phase !== 'Bound' && !pods.length) return { state: 'done', word: 'not used yet' };
-  if (phase !== 'Bound') return { state: 'busy', word: 'pending' };
-  if (conditionOf(claim, 'Moving')?.status === 'True') return { state: 'busy', word: 'moving' };
-  if (conditionOf(claim, 'Replicated')?.status === 'False') return { state: 'busy', word: 'too few replicas' };
-  return { state: 'ok', word: 'ready' };
 }
 
 /** What the claim's conditions say of its copies. Both may mention the same copy. */

@@ -1,6 +1,6 @@
 // The page of one workload: its pods, their joint logs, its revisions, and the changes that it allows.
 
-import { changeImage, deleteWorkload, restart, rollBack, scale } from './actions.js';
+import { changeImage, deleteWorkload, restart, resume, rollBack, scale } from './actions.js';
 import { mayChangeImage, mayDelete, mayPatch, mayRestart, mayScale } from './actions.js';
 import { settings, volumes } from './application.js';
 import { crashNotice } from './crash.js';
@@ -10,7 +10,7 @@ import { workloadGraphs } from './graphs.js';
 import { logs } from './logs.js';
 import { annotations, button, crumbs, empty, facts, linkButton, missing, rows, section, soft } from './parts.js';
 import { stateWord, top } from './parts.js';
-import { podList, why } from './pods.js';
+import { failingProbes, podList, why } from './pods.js';
 import { PODS, REPLICA_SETS, resourceOf } from './resources.js';
 import { historyLink, link, yamlLink } from './routes.js';
 import { addresses } from './services.js';
@@ -33,10 +33,12 @@ export function workloadPage(kind, namespace, name) {
   const podObjects = watched(PODS, namespace).items.filter(pod => names.has(pod.metadata.name));
   const template = object && templateOf(object);
   const line = [stateWord(workload), h('span', {}, readiness(workload)), h('span', {}, `${kind} in ${namespace}`)];
+  const isPaused = object?.spec.paused === true;
   return [
     crumbs(['Workloads', link('workloads')], workload.project && [namespace, link('project', namespace)]),
-    top(name, line, controls(workload, template)),
+    top(name, [line, isPaused && h('span', {}, 'paused')], controls(workload, template, isPaused)),
     troubles(trouble => isSame(trouble.about, about)),
+    failingProbes(pods),
     crashNotice(about),
     template && addresses(namespace, template.metadata?.labels ?? {}),
     section('Pods', pods.length ? podList(pods, namespace) : empty('No pods', '')),
@@ -51,14 +53,14 @@ export function workloadPage(kind, namespace, name) {
   ];
 }
 
-function controls(workload, template) {
+function controls(workload, template, isPaused) {
   const { about } = workload;
   return [
     template && linkButton('YAML', yamlLink(about)),
     linkButton('History', historyLink(about)),
     template && mayChangeImage(about) && button('Change image', () => changeImage(about, template)),
     mayScale(about) && button('Scale', () => scale(workload)),
-    mayRestart(about) && button('Restart', () => restart(about)),
+    mayRestart(about) && (isPaused ? button('Resume', () => resume(about)) : button('Restart', () => restart(about))),
     mayDelete(about) && button('Delete', () => deleteWorkload(workload)),
     mayPatch(about) === false && mayDelete(about) === false && soft('Read-only'),
   ];
