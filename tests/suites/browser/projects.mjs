@@ -322,7 +322,7 @@ async function failingEdit({ user }) {
   await editTools(user, tools('second'), 'KEY=2');
   await user.sees('.note', 'Updated tools');
   await editTools(user, tools('second', FAILING), 'KEY=2');
-  await user.sees('.note.failed', 'Release 3 of tools has failed', 'broken');
+  await user.sees('.note.failed', 'The new release of tools has failed', 'broken');
   await user.sees('.members li', 'sick', 'no database');
   assert.equal(await user.find('.mismatch').count(), 0);
 }

@@ -237,8 +237,7 @@ impl WorkloadGroup<'_> {
 
     /// A Compose service that is a Job reads like any other service while it has no ready pod.
     fn unfinished_word(&self) -> &'static str {
-        let is_of_compose = self.object["metadata"]["labels"][PROJECT_LABEL].is_string();
-        if !is_of_compose || self.pods.iter().any(|(health, _)| health.state == HealthState::Ok) {
+        if !self.is_service() || self.pods.iter().any(|(health, _)| health.state == HealthState::Ok) {
             return "running";
         }
         let mut words = self.pods.iter().map(|(health, _)| health.word);

@@ -70,7 +70,7 @@ export async function runOperation(path, body, onprogress, draftPage) {
   if (result === 'busy') throw new Error(`A command of ${operation.user} is running, so nothing is changed. Try again when it has ended.`);
   if (result === 'stale') throw new StaleError('Someone else has updated the project meanwhile, so nothing is changed. Review it again.');
   const warnings = await watch({ operation, draftPage }, onprogress);
-  if (operation.verb === 'up') await awaitRelease(operation, onprogress);
+  if (operation.verb !== 'update') await awaitRelease(operation, onprogress);
   // The project's other buttons wait for this function, and must stay usable while an update is unhealthy.
   if (operation.verb === 'update') tellOutcome(operation, awaitRelease(operation, () => {}).then(() => warnings));
   return warnings;

@@ -4,7 +4,7 @@ import { encoded, request } from './api.js';
 import { ask, tell, tellProgress } from './dialogs.js';
 import { h } from './dom.js';
 import { expireFacts, polled } from './facts.js';
-import { awaitRelease, runOperation } from './operation.js';
+import { runOperation } from './operation.js';
 import { button, rows, section, soft, stateWord, whenAnswered } from './parts.js';
 import { mayAct } from './project-actions.js';
 import { listed, moment } from './words.js';
@@ -71,8 +71,6 @@ async function returnTo(project, number) {
     const question = [...lines, hasData && 'Its data stays as it is.'];
     if (!(await ask(/** @type {any} */ ({ title: `Return to release ${number}?`, lines: question, yes: 'Return' })))) return;
     await runOperation('/skein/v1/operations/start', { plan, revision }, tellProgress);
-    tellProgress(`Starting release ${number} of ${project}…`);
-    if (!(await awaitRelease(project, plan.release.id))) throw new Error('The release is no longer listed. See History.');
     tell(`${project} is on release ${number}.`);
   } catch (error) {
     tell(/** @type {Error} */ (error).message, { failed: true });

@@ -100,15 +100,10 @@ impl DeployCall {
 
     async fn plan(&self, run: &RunningAttempt) -> Result<OperationPlan, ExecutorError> {
         let PreparedUp { cluster, up, .. } = self.prepare(run.context(), false).await?;
-        let request = release_request(run, up.services);
+        let request = ReleaseRequest { services: up.services, ..ReleaseRequest::default() };
         let plan = OperationPlan::new(&self.name, OperationCommand::Up).as_release(&cluster, request);
         Ok(plan.starting(&cluster, &up.steps)?)
     }
-}
-
-/// The release has its operation's id, by which the dashboard finds its outcome.
-fn release_request(run: &RunningAttempt, services: Vec<String>) -> ReleaseRequest {
-    ReleaseRequest { id: run.operation().id, services, ..ReleaseRequest::default() }
 }
 
 fn without_repeats(lines: &[String]) -> Vec<String> {
@@ -193,7 +188,7 @@ async fn plan_confirmed_action(
         actions::ProjectAction::Down => plan.terminate(&planned.ending, None, &[]),
         actions::ProjectAction::Update => {
             let services = Vec::from_iter(plan::services_in(&planned.starting));
-            plan.as_release(&cluster, release_request(run, services))
+            plan.as_release(&cluster, ReleaseRequest { services, ..ReleaseRequest::default() })
         }
         _ => plan.pause(&planned.ending, None, &stopping),
     };

@@ -38,8 +38,6 @@ pub(super) struct RestoreSummary {
     filled: Vec<String>,
     /// The claims whose present data is replaced, each with what becomes of that, as the end of a sentence.
     fates: Vec<(String, String)>,
-    /// The first of those ends, which is all that the dashboard of 0.6 reads.
-    fate: Option<String>,
     /// The names of the pods that are restarted.
     restarts: Vec<String>,
 }
@@ -82,7 +80,6 @@ impl BackupService {
         Ok(RestoreSummary {
             changes: plan.changes(),
             filled: filled.iter().map(|(namespace, name)| format!("{namespace}/{name}")).collect(),
-            fate: displacement.fates.first().map(|(_, fate)| fate.clone()),
             fates: displacement.fates,
             restarts: displacement.restarts,
         })
