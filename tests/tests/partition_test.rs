@@ -47,7 +47,11 @@ fn drawn_faults_find_the_known_losses_and_no_others() -> LabResult<()> {
             "skein-lab run --faults cut --seed 1..20 --shrink".to_owned(),
             ["lines to 2, which failed", "exit code 1\n"],
         ),
-        ("postgres", "FSYNC=off skein-lab run --faults power --for 20s --seed 1..4".to_owned(), ["failed: ", "exit code 1\n"]),
+        (
+            "postgres",
+            "FSYNC=off skein-lab run --faults power --for 20s --seed 1..4".to_owned(),
+            ["failed: ", "exit code 1\n"],
+        ),
         ("postgres", format!("skein-lab run --faults power {seeds}"), ["seeds passed.", "exit code 0\n"]),
         ("etcd", format!("skein-lab run {all_faults} {seeds}"), ["seeds passed.", "exit code 0\n"]),
     ] {

@@ -12,6 +12,8 @@ import { apiOf, endFaults, fault, run, until } from './lab.mjs';
 const [outDir, socketLink, folder] = process.argv.slice(2);
 const PASSPHRASE = 'correct horse';
 const DEPLOYMENTS = '/apis/apps/v1/namespaces/default/deployments';
+/** The node gives a crashing service several restarts, each after a longer back-off. */
+const CRASH_VERDICT_TIMEOUT_MS = 180_000;
 const SERVER = 'httpd -f -p 8080 -h /data';
 
 const composeFile = command => `name: wiki
@@ -165,7 +167,8 @@ async function crashingUpdate({ user }) {
   await user.press('Review');
   await user.press('Update');
   await user.sees('.note', 'waiting for its services to be healthy');
-  await closeNotice(user, 'The new release of wiki has failed');
+  await user.find('.note', 'The new release of wiki has failed').waitFor({ timeout: CRASH_VERDICT_TIMEOUT_MS });
+  await closeNotice(user);
 }
 
 /** An upgrade would take minutes, so its progress is made up. */
