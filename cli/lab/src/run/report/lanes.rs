@@ -206,7 +206,10 @@ impl Chart<'_> {
 
     fn marks(&self, service: &str) -> String {
         let mut columns: BTreeMap<(Mark, u64), (usize, &str)> = BTreeMap::new();
-        for operation in self.run.history.operations.iter().filter(|operation| operation.service == service) {
+        // Later writes are not judged, so they must not look as if they were kept.
+        let judged_until_ms = self.run.final_read_ms.unwrap_or(u64::MAX);
+        let operations = self.run.history.operations.iter().filter(|operation| operation.at_ms < judged_until_ms);
+        for operation in operations.filter(|operation| operation.service == service) {
             let Request::Add(value) = &operation.request else { continue };
             let mark = match operation.status {
                 Status::Invoke => continue,
