@@ -179,6 +179,8 @@ fn replacement(user: &Workstation) -> LabResult<String> {
     user.compose("up -d --force-recreate near")?;
     user.wait_for_result(log, "tried", 3)?;
     ensure(user.result(log)?.matches("escaped").count() == escapes, || "a new container has reached far".to_owned())?;
+    user.lab("kill near")?;
+    user.lab("start near")?;
     user.expect_reach("third", "near", false)?;
     user.lab("heal")?;
     user.expect_reach("third", "near", true).map(|()| String::new())

@@ -23,7 +23,7 @@ pub enum FaultCommand {
         #[arg(long, value_enum)]
         one_way: Option<Direction>,
         /// Drop this share of the packets instead of all
-        #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(1..=99))]
+        #[arg(long, value_name = "PERCENT", value_parser = parse_loss)]
         loss: Option<u8>,
         /// Let skein relay the traffic between two groups of hosts through a third host
         #[arg(long)]
@@ -70,7 +70,7 @@ pub enum FaultCommand {
         /// Services or host numbers, as in db1,db2 or 3 [default: all]
         targets: Vec<String>,
     },
-    /// Start a host's daemon or engine again, or switch the host on; for services, the same as heal
+    /// Start killed services again, with their other faults; or a host's daemon or engine, or the whole host
     Start {
         /// A host's number, or services
         targets: String,
@@ -98,6 +98,8 @@ pub struct PacketLoss {
 pub enum FaultAction {
     Inject(ServiceFault),
     HealServices(Vec<String>),
+    /// Ends only their kills.
+    StartServices(Vec<String>),
     HealAll,
     /// Each of these hosts from all others.
     IsolateHosts {
@@ -174,7 +176,7 @@ impl FaultCommand {
             }),
             Self::Start { targets: names } => Ok(match targets(names)? {
                 Targets::Hosts(hosts) => FaultAction::StartHost(single(&hosts)?),
-                Targets::Services(names) => FaultAction::HealServices(names),
+                Targets::Services(names) => FaultAction::StartServices(names),
             }),
         }
     }
@@ -268,17 +270,25 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     skein_values::duration::parse_flag(text).ok_or_else(|| format!("\"{text}\" is no time; write 100ms, 5s or 2m"))
 }
 
+fn parse_loss(text: &str) -> Result<u8, &'static str> {
+    let percent = text.trim_end_matches('%').parse().ok();
+    percent.filter(|percent| (1..=99).contains(percent)).ok_or("write a whole percentage from 1 to 99")
+}
+
 impl FaultAction {
     /// Whether it ends faults, rather than begins one.
     pub fn is_heal(&self) -> bool {
-        matches!(self, Self::HealServices(_) | Self::HealAll | Self::HealHosts(_) | Self::StartHost(_))
+        matches!(
+            self,
+            Self::HealServices(_) | Self::StartServices(_) | Self::HealAll | Self::HealHosts(_) | Self::StartHost(_)
+        )
     }
 
     /// The services that it names.
     pub fn services(&self) -> Vec<&String> {
         match self {
             Self::Inject(fault) => fault.services.iter().chain(&fault.from).collect(),
-            Self::HealServices(services) => services.iter().collect(),
+            Self::HealServices(services) | Self::StartServices(services) => services.iter().collect(),
             _ => Vec::new(),
         }
     }
@@ -303,6 +313,7 @@ impl fmt::Display for FaultAction {
         match self {
             Self::Inject(fault) => fault.fmt(f),
             Self::HealServices(services) => write!(f, "heal {}", services.join(",")),
+            Self::StartServices(services) => write!(f, "start {}", services.join(",")),
             Self::HealAll => f.write_str("heal"),
             Self::IsolateHosts { hosts, loss } => write!(f, "cut {}{loss}", joined(hosts)),
             Self::PartitionHosts { hosts, from, is_relayed } => {

@@ -3,6 +3,7 @@
 mod checker;
 mod compose;
 mod draw;
+mod evidence;
 mod experiment;
 mod history;
 mod project;
@@ -115,6 +116,7 @@ pub fn execute(flags: &RunFlags, directory: Option<&Path>) -> LabResult<u8> {
 fn run_all(flags: &RunFlags, directory: Option<&Path>) -> LabResult<u8> {
     requirements::check(true)?;
     flags.skein.iter().try_for_each(|path| daemon::use_binary(path))?;
+    flags.check.first().map_or(Ok(()), |program| user_check::must_exist(program))?;
     let replay = flags.replay.as_deref().map(Schedule::read).transpose()?;
     let is_scripted = replay.is_none() && flags.faults.is_empty();
     let project = Project::load(flags, is_scripted)?;

@@ -70,8 +70,11 @@ pub(crate) struct WatchedProject {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     Inject(ServiceFault),
-    /// Heals these services, or all.
-    Heal(Option<Vec<String>>),
+    /// Ends the faults that name one of these services.
+    Heal(Vec<String>),
+    /// Ends the kills of these services.
+    Start(Vec<String>),
+    HealAll,
     /// Heals the cuts and delays.
     EndNetworkFaults,
     /// Reads all that the engines have logged so far. The response is a [`ServiceStatus`].
@@ -156,7 +159,9 @@ fn serve(operations: &Operations, mut socket: &UnixStream) -> LabResult<()> {
     BufReader::new(socket).read_line(&mut line)?;
     let response = match serde_json::from_str(&line)? {
         Request::Inject(fault) => operations.inject(&fault).map(Value::from),
-        Request::Heal(services) => operations.heal(services.as_deref()).map(Value::from),
+        Request::Heal(services) => operations.end_named("heal", &services, |_| true).map(Value::from),
+        Request::Start(services) => operations.end_named("start", &services, ActiveFault::is_kill).map(Value::from),
+        Request::HealAll => operations.end(|_| true).map(Value::from),
         Request::EndNetworkFaults => operations.end(ActiveFault::is_network).map(Value::from),
         Request::Refresh => operations.refresh().and_then(|status| Ok(serde_json::to_value(status)?)),
     };

@@ -16,19 +16,14 @@ impl PersistentLab {
         action.hosts().into_iter().try_for_each(|number| self.host(number).map(drop))?;
         let started_ms = crate::timeline::now_ms();
         let lines = match action {
-            FaultAction::Inject(fault) => {
-                let warnings: Vec<String> = watch::call(&self.directory, &Request::Inject(fault.clone()))?;
-                [vec![fault.to_string()], warnings].concat()
-            }
-            FaultAction::HealServices(services) => {
-                let healed = self.report(format!("heal {}", services.join(",")))?;
-                [vec![healed], watch::call(&self.directory, &Request::Heal(Some(services.clone())))?].concat()
-            }
+            FaultAction::Inject(fault) => self.call_watcher(action, &Request::Inject(fault.clone()))?,
+            FaultAction::HealServices(services) => self.call_watcher(action, &Request::Heal(services.clone()))?,
+            FaultAction::StartServices(services) => self.call_watcher(action, &Request::Start(services.clone()))?,
             FaultAction::HealAll => {
                 let hosts = self.cluster.members().into_iter().filter(|number| !self.record.off.contains(number));
                 self.heal_hosts(&Vec::from_iter(hosts))?;
                 let healed = self.report("all healed".to_owned())?;
-                [vec![healed], watch::call(&self.directory, &Request::Heal(None))?].concat()
+                [vec![healed], watch::call(&self.directory, &Request::HealAll)?].concat()
             }
             FaultAction::HealHosts(hosts) => {
                 self.heal_hosts(hosts)?;
@@ -53,6 +48,11 @@ impl PersistentLab {
         };
         self.timeline().record_at(started_ms, Event::Command(action.to_string()))?;
         Ok(lines.join("\n"))
+    }
+
+    /// Returns the command, and the watcher's warnings.
+    fn call_watcher(&self, action: &FaultAction, request: &Request) -> LabResult<Vec<String>> {
+        Ok([vec![action.to_string()], watch::call(&self.directory, request)?].concat())
     }
 
     /// Cuts each host from all others. A newer cut of the same direction between the same hosts replaces the older one.

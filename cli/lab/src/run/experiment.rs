@@ -17,7 +17,7 @@ use super::project::Project;
 use super::results::{self, Results, RunRecord};
 use super::schedule::Schedule;
 use super::verdict::{Outcome, Verdict};
-use super::{RunFlags, checker, user_check};
+use super::{RunFlags, checker, evidence, user_check};
 use crate::cluster::all_vote;
 use crate::disk::Disk;
 use crate::failure::{LabError, LabResult};
@@ -26,7 +26,7 @@ use crate::images::ImageArchive;
 use crate::lab::Lab;
 use crate::persistent::{self, PersistentLab};
 use crate::progress::{print, print_line};
-use crate::timeline::{Entry, Event, Timeline, now_ms};
+use crate::timeline::{Entry, Timeline, now_ms};
 use crate::watch::{self, WatchedProject};
 use crate::{interrupt, leftovers};
 
@@ -148,7 +148,8 @@ impl<'a> Experiment<'a> {
         }
         if flags.check.is_empty() {
             let verdict = checker::judge(&self.history, self.final_read_ms.unwrap_or_default());
-            return Ok(require_effect(verdict, &lab.timeline().entries()?));
+            let entries = lab.timeline().entries()?;
+            return Ok(evidence::qualify(verdict, &entries, self.origin_ms, &self.history, &project.clients));
         }
         if self.schedule.is_none() {
             self.begin(lab)?;
@@ -300,23 +301,6 @@ fn not_run(error: &LabError) -> Verdict {
     Verdict {
         details: Vec::from_iter(lines.clone().skip(1)),
         ..Verdict::new(Outcome::NotRun, lines.next().unwrap_or_default())
-    }
-}
-
-/// A run whose faults all missed the application has shown nothing.
-fn require_effect(verdict: Verdict, entries: &[Entry]) -> Verdict {
-    let (mut begun, mut missed) = (0, 0);
-    for entry in entries {
-        begun += usize::from(matches!(entry.event, Event::FaultBegan { .. }));
-        missed += usize::from(matches!(entry.event, Event::NoEffect { .. }));
-    }
-    if verdict.outcome != Outcome::Passed || missed == 0 || missed < begun {
-        return verdict;
-    }
-    Verdict {
-        outcome: Outcome::Unknown,
-        summary: format!("{}, but no fault had its effect", verdict.summary),
-        ..verdict
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Project {
     pub(super) name: String,
     pub(super) files: Vec<PathBuf>,
     pub(super) clients: Vec<String>,
-    /// Whether the lab holds the service [`FINAL`] back until the end.
+    /// Whether the lab holds the service [`FINAL`] back. It runs only after a schedule.
     pub(super) has_final_read: bool,
     services: BTreeMap<String, Service>,
 }
@@ -66,7 +66,7 @@ struct Dependency {
 }
 
 impl Project {
-    /// `is_scripted` says that there is no schedule, so that no service has a special meaning.
+    /// `is_scripted` says that there is no schedule.
     pub(super) fn load(flags: &RunFlags, is_scripted: bool) -> LabResult<Self> {
         let files = if flags.files.is_empty() { default_files()? } else { flags.files.clone() };
         let mut command = Command::new(daemon::binary()?);
@@ -76,7 +76,7 @@ impl Project {
         let Config { name, services } = serde_json::from_slice(&printed.stdout)?;
         let by_prefix = services.keys().filter(|name| name.starts_with(CLIENT_PREFIX)).cloned();
         let mut clients = if flags.clients.is_empty() { by_prefix.collect() } else { flags.clients.clone() };
-        let has_final_read = !is_scripted && services.contains_key(FINAL);
+        let has_final_read = services.contains_key(FINAL) && (!is_scripted || !clients.is_empty());
         clients.retain(|client| !has_final_read || client != FINAL);
         let clients = Vec::from_iter(BTreeSet::from_iter(clients));
         let project = Self { name, files, clients, has_final_read, services };

@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_file_as_editors_save_it_reads_like_a_clean_one() -> LabResult<()> {
         let saved = "\u{feff}# The primary.\r\n\r\n  500ms\tcut  h3 # for a while\r\n1m start a";
-        assert_eq!(Schedule::parse(saved)?.to_string(), "0.5s cut 3\n60s heal a\n");
+        assert_eq!(Schedule::parse(saved)?.to_string(), "0.5s cut 3\n60s start a\n");
         Ok(())
     }
 
@@ -138,6 +138,7 @@ mod tests {
             ("5s cut a --relay", "two groups of hosts"),
             ("5s delay a soon", "\"soon\" is no time"),
             ("5s delay a 10ms --jitter 20ms", "cannot be greater"),
+            ("5s cut a --loss 0.5", "a whole percentage"),
             ("5s pause 2", "takes services"),
             ("5s kill a --host", "takes --power"),
         ] {

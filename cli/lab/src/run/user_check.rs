@@ -1,7 +1,7 @@
 //! Runs the user's check, and ends all that it has started.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
@@ -12,14 +12,24 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::verdict::{Outcome, Verdict};
-use crate::failure::{LabError, LabResult};
+use crate::failure::{LabError, LabResult, ensure};
 use crate::persistent::DIRECTORY_VARIABLE;
-use crate::{interrupt, process};
+use crate::{built, interrupt, process};
 
 /// Names the directory of the results. It also marks the check's processes, even those whose parent has gone.
 const RESULTS_VARIABLE: &str = "SKEIN_LAB_RESULTS";
 /// How long the check's processes get between SIGTERM and SIGKILL.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// Fails before a lab is started for a check that cannot run.
+pub(super) fn must_exist(program: &OsStr) -> LabResult<()> {
+    let exists = if program.as_bytes().contains(&b'/') {
+        Path::new(program).is_file()
+    } else {
+        built::find(&program.to_string_lossy()).is_some()
+    };
+    ensure(exists, || format!("there is no check {}; for a script in this directory, write ./NAME", program.display()))
+}
 
 /// The check stays in this process's group, so that it can use the terminal. Call [`end_processes`] afterwards.
 pub(super) fn run(check: &[OsString], lab: &Path, results: &Path) -> LabResult<Verdict> {

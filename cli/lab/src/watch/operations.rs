@@ -215,12 +215,18 @@ impl Operations {
         Ok(warnings)
     }
 
-    /// Ends the faults that name one of these services, or all faults. Returns warnings.
-    pub(super) fn heal(&self, names: Option<&[String]>) -> LabResult<Vec<String>> {
-        let services = names.map(|names| self.resolve(names)).transpose()?;
+    /// Ends the chosen faults of those that name one of these services, and notes the command `verb`. Returns warnings.
+    pub(super) fn end_named(
+        &self,
+        verb: &str,
+        names: &[String],
+        is_chosen: fn(&ActiveFault) -> bool,
+    ) -> LabResult<Vec<String>> {
+        let services = self.resolve(names)?;
+        self.supervisor.lock().timeline.note(&format!("{verb} {}", names.join(",")))?;
         self.end(|active| {
-            let mut named = active.fault.services.iter().chain(&active.fault.from);
-            services.as_ref().is_none_or(|services| named.any(|service| services.contains(service)))
+            is_chosen(active)
+                && active.fault.services.iter().chain(&active.fault.from).any(|service| services.contains(service))
         })
     }
 
