@@ -67,7 +67,8 @@ export async function services({ admin }) {
   await admin.sees('.services li', 'LoadBalancer', '2 of 2 endpoints ready', 'From outside', '8080/TCP');
   await admin.sees('.services li', 'payments', 'no ready endpoint');
   await admin.sees('.route', 'shop.local/pay', 'payments:8080', 'no ready endpoint');
-  const links = await admin.find('a.outside').evaluateAll(links => links.map(link => link.href));
+  await admin.sees('a[href="#/object/Ingress/shop/front"]', 'Requests, errors and latency');
+  const links = await admin.find('a.outside:not([href^="#"])').evaluateAll(links => links.map(link => link.href));
   assert.deepEqual(links, ['http://shop.local/', 'http://shop.local/pay', 'http://store.local:8080/']);
   await admin.look('services');
 }
