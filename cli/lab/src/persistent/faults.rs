@@ -120,7 +120,8 @@ impl PersistentLab {
             })?;
         }
         let has_effect = !services_on(hosts).is_empty() && !services_on(from).is_empty();
-        if let Some(example) = placement.keys().next().filter(|_| !has_effect) {
+        // A single service can only be separated from the programs of `exec`.
+        if let Some(example) = placement.keys().next().filter(|_| !has_effect && placement.len() > 1) {
             let reason =
                 format!("this cut separates no services. To separate them wherever they run, name them: cut {example}");
             lines.push(self.record_no_effect(format!("h{} cut", hosts[0]), reason)?);
