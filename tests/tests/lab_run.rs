@@ -170,15 +170,23 @@ fn cuts(user: &Workstation) -> LabResult<String> {
     user.lab("heal")
 }
 
+fn watcher_of(user: &Workstation) -> LabResult<Pid> {
+    let arguments = format!("__watch\0{}/", user.lab_directory.display());
+    let is_watcher =
+        |pid: &Pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(&arguments));
+    process::parents().into_keys().find(is_watcher).ok_or_else(|| LabError::new("the lab has no watcher"))
+}
+
 fn replacement(user: &Workstation) -> LabResult<String> {
-    let log = "run/logs/near.log";
-    let escapes = user.result(log)?.matches("escaped").count();
     user.lab("cut near")?;
+    // While the watcher is stopped, the lab cannot have learned of the new container.
+    let watcher = watcher_of(user)?;
+    kill(watcher, Signal::SIGSTOP)?;
+    let is_held = user.compose("up -d --force-recreate near").and_then(|_| user.expect_reach("near", "third", false));
+    kill(watcher, Signal::SIGCONT)?;
+    is_held?;
     user.compose("restart near")?;
-    user.wait_for_result(log, "tried", 2)?;
-    user.compose("up -d --force-recreate near")?;
-    user.wait_for_result(log, "tried", 3)?;
-    ensure(user.result(log)?.matches("escaped").count() == escapes, || "a new container has reached far".to_owned())?;
+    user.expect_reach("near", "third", false)?;
     user.lab("kill near")?;
     user.lab("start near")?;
     user.expect_reach("third", "near", false)?;
