@@ -167,21 +167,21 @@ impl PersistentLab {
         Ok(lines)
     }
 
-    /// Kills a host's daemon as a crash would; its containers go on.
+    /// Kills a host's daemon as a crash would; its containers keep running.
     fn kill_daemon(&mut self, number: usize) -> LabResult<String> {
         self.must_be_on(number)?;
         let start = self.command(&format!("start {number}"));
         let daemon = self.cluster.daemon(number);
         ensure(daemon.is_running(), || format!("the daemon of h{number} does not run; start it: {start}"))?;
         daemon.kill9();
-        self.report(format!("the daemon of h{number} killed; its containers go on"))
+        self.report(format!("the daemon of h{number} killed; its containers keep running"))
     }
 
-    /// Stops a host's engine as its service manager would, which stops its containers. The daemon goes on.
+    /// Stops a host's engine as its service manager would, which stops its containers. The daemon keeps running.
     fn stop_engine(&mut self, number: usize) -> LabResult<String> {
         self.must_be_on(number)?;
         self.cluster.stop_engine(number)?;
-        self.report(format!("the engine of h{number} stopped; its daemon goes on"))
+        self.report(format!("the engine of h{number} stopped; its daemon keeps running"))
     }
 
     /// Switches a host off as a power cut would.

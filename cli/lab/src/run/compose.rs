@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skein_model::objects::volume_claim::VOLUMES_DIR;
+use skein_model::objects::volume_claim::{LOCAL_CLASS, VOLUMES_DIR};
 
 use super::project::{FINAL, Project};
 use crate::disk::Disk;
@@ -129,7 +129,8 @@ impl<'a> Compose<'a> {
     fn give_volumes_disks(&self) -> LabResult<()> {
         let cluster = self.lab.cluster();
         let ClaimList { items } = serde_json::from_value(cluster.api(1).get("/api/v1/persistentvolumeclaims")?)?;
-        let is_local = |claim: &&Claim| claim.spec.storage_class_name.as_deref().is_none_or(|class| class == "local");
+        let is_local =
+            |claim: &&Claim| claim.spec.storage_class_name.as_deref().is_none_or(|class| class == LOCAL_CLASS);
         for ClaimMetadata { namespace, name, uid } in items.iter().filter(is_local).map(|claim| &claim.metadata) {
             // The scheduler has not chosen the claim's host yet.
             for host in cluster.lab().hosts() {

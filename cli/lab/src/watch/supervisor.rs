@@ -220,15 +220,15 @@ impl Supervisor {
         }
         let mut result = Ok(());
         for host in &self.hosts {
-            let desired =
-                (!faults.is_empty()).then(|| (network::script(host.number, &faults, &endpoints), pids.clone()));
-            if self.applied.get(&host.number) == desired.as_ref() {
+            let desired = (network::script(host.number, &faults, &endpoints), pids.clone());
+            let applied = self.applied.get(&host.number);
+            if applied == Some(&desired) || (faults.is_empty() && applied.is_none()) {
                 continue;
             }
-            match (host.netns.filter(&network::script(host.number, &faults, &endpoints)), desired) {
-                (Err(error), _) => result = Err(error),
-                (Ok(()), Some(desired)) => drop(self.applied.insert(host.number, desired)),
-                (Ok(()), None) => drop(self.applied.remove(&host.number)),
+            match host.netns.filter(&desired.0) {
+                Err(error) => result = Err(error),
+                Ok(()) if faults.is_empty() => drop(self.applied.remove(&host.number)),
+                Ok(()) => drop(self.applied.insert(host.number, desired)),
             }
         }
         result
