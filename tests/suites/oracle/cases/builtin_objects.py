@@ -1,5 +1,6 @@
 """Built-in kinds as operators read, write and watch them."""
 
+import time
 from itertools import pairwise
 from urllib.parse import quote
 
@@ -85,10 +86,23 @@ def list_not_older_than_a_write(k: Client) -> None:
     k.get(inside(k, f"secrets?resourceVersion={version_of(made)}&resourceVersionMatch=NotOlderThan"), see=NAMES)
 
 
+def versions_of_one_object_rise(k: Client) -> None:
+    path = inside(k, "secrets")
+    versions = [int(version_of(k.must.post(path, thing("Secret"))))]
+    for number in range(200):
+        versions.append(int(version_of(k.must.merge(f"{path}/a", {"metadata": {"labels": {"n": str(number)}}}))))
+    k.note("each is greater than the one before", all(a < b for a, b in pairwise(versions)))
+    k.note("a list is not older", int(version_of(k.must.get(path))) >= max(versions))
+
+
 def versions_of_one_kind_rise(k: Client) -> None:
+    # Versions of different objects are ordered only by the time of their writes; see "Watch" in docs/guarantees.md.
+    pause_s = 0.005
     path, versions = inside(k, "secrets"), []
     for number in range(30):
+        time.sleep(pause_s)
         versions.append(int(version_of(k.must.post(path, thing("Secret", f"s{number}")))))
+        time.sleep(pause_s)
         versions.append(int(version_of(k.must.merge(f"{path}/s0", {"metadata": {"labels": {"n": str(number)}}}))))
     k.note("each is greater than the one before", all(a < b for a, b in pairwise(versions)))
     k.note("a list is not older", int(version_of(k.must.get(path))) >= max(versions))
