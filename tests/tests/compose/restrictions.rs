@@ -80,6 +80,35 @@ fn restricting_attributes_hold() -> LabResult<()> {
 }
 
 #[test]
+fn a_loopback_port_a_hostname_and_a_memory_limit_are_as_under_docker() -> LabResult<()> {
+    let cluster = form(1, 1)?;
+    let host = cluster.lab().host(1);
+    let [mail, other] = ["mail", "other"].map(|name| Project { name, program: SKEIN, host, any: host, outside: host });
+    let server = json!({
+        "hostname": "mail.example.test",
+        "mem_limit": "64m",
+        "ports": ["127.0.0.1:8025:8025", "8080:8080"],
+        "command": ["sh", "-c", "mkdir /tmp/www; echo served >/tmp/www/index.html; httpd -p 8025 -h /tmp/www; exec httpd -f -p 8080 -h /tmp/www"],
+    });
+    create(&mail, json!({"services": {"server": server, "neighbour": {"command": "sleep 999"}}}))?;
+    create(&other, json!({"services": {"client": {"command": "sleep 999"}}}))?;
+    mail.run("compose up -d")?;
+    other.run("compose up -d")?;
+
+    mail.prints("compose exec -T server sh -c 'hostname; hostname -f'", "mail.example.test\nmail.example.test")?;
+    let format = "{{.HostConfig.MemorySwap}} and {{.HostConfig.OomScoreAdj}}.";
+    mail.prints(&format!("docker inspect --format '{format}' $(compose ps -q server)"), "134217728 and 0.")?;
+
+    eventually("the loopback port", TIMEOUT, || mail.prints("curl -sSm 3 127.0.0.1:8025", "served"))?;
+    mail.prints("compose exec -T neighbour timeout 5 wget -qO- server:8025", "served")?;
+    let address = mail.run("compose exec -T server hostname -i")?;
+    let request =
+        |port: u16| format!("compose exec -T client timeout 3 wget -qO- {}:{port} || echo closed", address.trim());
+    eventually("the published port", TIMEOUT, || other.prints(&request(8080), "served"))?;
+    other.prints(&request(8025), "closed")
+}
+
+#[test]
 fn a_pod_on_a_replicated_volume_stays_below_the_engines_cgroup_parent() -> LabResult<()> {
     let mut cluster = form(2, 2)?;
     for number in [1, 2] {

@@ -22,6 +22,8 @@ pub use self::lan::{LanDriver, LanLink, MAX_LAN_LINKS};
 pub const ANNOTATION: &str = "skein.dev/engine";
 /// The most entries of one list or map.
 const MAX_ENTRIES: usize = 256;
+/// The longest host name that engines take.
+const MAX_HOSTNAME_BYTES: usize = 63;
 /// The prefixes of the labels by which a node knows its containers.
 const OWN_LABELS: [&str; 2] = ["skein.dev/", "io.kubernetes."];
 /// The security option for a privileged container, for which Kubernetes rejects `allowPrivilegeEscalation: false`.
@@ -93,6 +95,9 @@ pub struct EngineOptions {
     /// Whether it has an IPC namespace of its own instead of its pod's.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub private_ipc: bool,
+    /// Its pod's host name. Unlike the pod's `hostname`, it can have dots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
     /// How much of its output is kept; `None`: [`LogRetention::DEFAULT`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogRetention>,
@@ -244,6 +249,7 @@ impl EngineOptions {
                 self.security_opt.iter().all(|option| SECURITY_OPTIONS.contains(&option.as_str())),
                 "only apparmor=unconfined, label=disable and no-new-privileges are supported; see also the container's securityContext",
             ),
+            (self.hostname.as_deref().is_none_or(is_hostname), "must be a host name of at most 63 characters"),
             (self.pids_limit.is_none_or(|limit| limit >= -1), "must be a number of processes, or -1"),
             (self.oom_score_adj.is_none_or(|score| (-1000..=1000).contains(&score)), "must be between -1000 and 1000"),
             (self.cpuset.as_deref().is_none_or(is_cpuset), "must list CPUs, such as \"0-2,4\""),
@@ -270,6 +276,11 @@ fn is_path(text: &str) -> bool {
 fn is_name(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.starts_with(is_plain) && text.chars().all(|c| is_plain(c) || c == '.' || c == '-')
+}
+
+/// Whether it can be [`EngineOptions::hostname`].
+pub fn is_hostname(text: &str) -> bool {
+    text.len() <= MAX_HOSTNAME_BYTES && is_name(text)
 }
 
 fn is_cpuset(text: &str) -> bool {

@@ -6,7 +6,7 @@
 //! 4. If that pause fails or runs out, the volumes are of different moments, and so they are gaps. A single volume needs no other's moment.
 //!
 //! If any file of a `local` volume changed during the read or in the minute before, skein pauses the containers that
-//! can write to the volume, and copies the changed files locally. The pause lasts at most 10 s, and ends even if the
+//! can write to the volume, and copies the changed files locally. The pause is bounded, and ends even if the
 //! daemon dies.
 
 use futures::future::{join, join_all};

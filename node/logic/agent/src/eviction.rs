@@ -4,7 +4,7 @@
 //! 2. Unlike the kubelet, the agent evicts nothing unless those pods together have what is missing, and passes over pods with little of it.
 //!    If a claim or a program of the machine has filled the disk, ending every pod would only add an outage.
 //! 3. One pod goes at a time, and the next only once that one has freed what it had.
-//! 4. Critical pods stay.
+//! 4. Critical pods stay. So do Compose services, which Docker never evicts, and whose containers keep their files anyway.
 //!
 //! As for the kubelet, a pod's `emptyDir` volumes and writable layers count, the critical pods are those of the two `system-` priority
 //! classes, and containers get the kubelet's `oom_score_adj`.

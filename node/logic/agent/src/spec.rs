@@ -5,6 +5,7 @@ use skein_model::objects::pod::{Container, ContainerPort, PodSpec};
 use skein_model::runtime::{
     ContainerExtras, ContainerRef, ContainerSpec, FreezerCgroup, ListenPort, TerminationMessage,
 };
+use skein_values::engine::ByteSize;
 
 use super::environment::{PodFields, environment, expand};
 use super::security::security;
@@ -48,6 +49,10 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
     let has_own_dns = pod.template.spec.host_network && wish.has_names && wish.network_of.is_none();
     let mut engine = container.engine.as_deref().cloned().unwrap_or_default();
     engine.no_network = pod.template.spec.has_no_network();
+    let memory_limit_bytes = limit("memory").map(|memory| memory.units());
+    if pod.template.has_docker_defaults && engine.memswap_limit.is_none() {
+        engine.memswap_limit = memory_limit_bytes.and_then(default_memswap_limit);
+    }
     // Whoever makes a namespace sets its kernel settings. Those that are not the network's are the IPC namespace's.
     let mut sysctls = pod.template.spec.sysctls();
     sysctls.retain(|name, _| wish.network_of.is_none() || (engine.private_ipc && !name.starts_with("net.")));
@@ -77,14 +82,14 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
         ports: ports(&pod.template.spec, container, wish.holds_network),
         cpu_limit_millis: limit("cpu").map(|cpu| cpu.millis()),
         cpu_request_millis: container.request("cpu").map(|cpu| cpu.millis()),
-        memory_limit_bytes: limit("memory").map(|memory| memory.units()),
+        memory_limit_bytes,
         network_of: wish.network_of,
         pid_of: wish.pid_of,
         host_network: pod.template.spec.host_network,
         tty: container.tty,
         stdin: container.stdin,
         stdin_once: container.stdin_once,
-        hostname: pod.template.spec.hostname.clone(),
+        hostname: pod.template.spec.engine_hostname().unwrap_or(&pod.template.spec.hostname).to_owned(),
         host_aliases: host_aliases(&pod.template.spec),
         dns: has_own_dns.then(|| pod.template.spec.dns(pod.namespace)),
         security: security(container, &pod.template.spec, pod.name)?,
@@ -93,6 +98,12 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
         extras,
         env,
     })
+}
+
+/// Docker allows as much swap as memory.
+fn default_memswap_limit(memory_limit_bytes: u64) -> Option<ByteSize> {
+    let bytes = i64::try_from(memory_limit_bytes).ok()?.checked_mul(2)?;
+    (bytes > 0).then_some(ByteSize(bytes))
 }
 
 /// Set if the pod's lease freezes it, or one of its volumes is mounted under replica fencing.
@@ -112,6 +123,9 @@ fn oom_score_adj(container: &Container, pod: &PodFields<'_>) -> i64 {
             limit.is_some() && container.request(name).map(|request| request.millis()) == limit
         })
     };
+    if pod.template.has_docker_defaults {
+        return 0;
+    }
     if pod.template.needs.is_best_effort() {
         return BEST_EFFORT;
     }

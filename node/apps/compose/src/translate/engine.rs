@@ -48,6 +48,7 @@ pub(super) struct EngineSettings {
     pub(super) no_network: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) private_ipc: bool,
+    pub(super) hostname: Option<String>,
     pub(super) log: Option<LogRetention>,
 }
 

@@ -1,12 +1,14 @@
 //! Translates networks into NetworkPolicies, and gives each pod its DNS names and its resolver settings.
 //!
 //! The cluster has one flat pod network. Each Compose network becomes a pod label and a policy that admits the pods with that label.
-//! Policies add up, so two pods reach each other if they share any network, which is Compose's rule. A published port is open to all.
+//! Policies add up, so two pods reach each other if they share any network, which is Compose's rule. A published port is open to all,
+//! unless it is bound to a loopback address: the pod's node always gets in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skein_values::compose::{NETWORK_PREFIX, SHARED_NETWORK_PREFIX};
+use skein_values::engine::is_hostname;
 
 use super::lan::LAN_ADDRESSES;
 use super::manifest::{
@@ -135,7 +137,9 @@ impl<'a> Translator<'a> {
             "none" => self.isolate(pod),
             _ => {
                 let open = self.open_ports(pod, is_closed);
-                self.name(pod, &networks, open.clone(), &lan_addresses);
+                let host_ports = pod.spec.containers[0].ports.iter();
+                let host_ports = host_ports.map(|port| (port.container_port, port.protocol.clone()));
+                self.name(pod, &networks, host_ports.chain(open.clone()).collect(), &lan_addresses);
                 self.admit_all_clients(pod, open);
             }
         }
@@ -259,19 +263,22 @@ impl<'a> Translator<'a> {
     }
 
     fn set_hostname(&mut self, pod: &mut PodBuilder) {
-        let name = &pod.services[0];
-        let service = self.service(name);
+        let name = pod.services[0].clone();
+        let service = self.service(&name);
         if service.has_host_network() {
             return;
         }
         if let Some(hostname) = &service.hostname {
             // A pod's host name must be a single DNS label.
             let short = crate::names::namespace(&hostname.split('.').next().unwrap_or(hostname).to_lowercase());
-            if short != *hostname {
-                self.warn(&at(name, "hostname"), format!("others reach it by this name, but it calls itself {short}"));
+            // Programs such as RabbitMQ keep their data under the first label, so that stays as deployed services have it.
+            if hostname.starts_with(&format!("{short}.")) && is_hostname(hostname) {
+                pod.engine_mut(label(&name)).hostname = Some(hostname.clone());
+            } else if short != *hostname {
+                self.warn(&at(&name, "hostname"), format!("others reach it by this name, but it calls itself {short}"));
             }
             pod.spec.hostname = Some(short);
-        } else if !service.is_global() && self.replicas(name) <= 1 {
+        } else if !service.is_global() && self.replicas(&name) <= 1 {
             // A pod's name changes with each restart, and programs such as RabbitMQ keep their data under the host name.
             let preserved = self.setting.record.hostnames.get(&pod.name).cloned();
             pod.spec.hostname = Some(preserved.unwrap_or_else(|| label(&format!("{}-{name}-1", self.project.name))));

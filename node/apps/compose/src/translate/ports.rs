@@ -29,7 +29,7 @@ pub(crate) fn purpose(port: u16) -> &'static str {
 }
 
 impl Translator<'_> {
-    /// Publishes a pod's ports, and returns those inside it.
+    /// Publishes a pod's ports, and returns those inside it that other machines can reach.
     pub(super) fn publish(&mut self, pod: &mut PodBuilder) -> BTreeSet<(u16, String)> {
         let name = pod.services[0].clone();
         let (ports, mut open) = (&self.service(&name).ports, BTreeSet::new());
@@ -60,7 +60,9 @@ impl Translator<'_> {
                 self.reject(&path, "a port on one address needs its number; publish another");
                 continue;
             }
-            open.insert((target, protocol.clone()));
+            if !address.is_some_and(|address| address.is_loopback()) {
+                open.insert((target, protocol.clone()));
+            }
             let mut item = ServicePort::new(if port == 0 { target } else { port }, target, &protocol);
             item.app_protocol.clone_from(&entry.app_protocol);
             if port != 0 && (address.is_some() || entry.mode == "host") {

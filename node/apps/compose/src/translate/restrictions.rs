@@ -190,6 +190,7 @@ fn new_restriction(engine: &EngineSettings) -> Option<&'static str> {
         (engine.log.is_some(), "its logging"),
         (!engine.file_owners.is_empty(), "the owners of its secrets and configs"),
         (engine.private_ipc, "its own IPC namespace"),
+        (engine.hostname.is_some(), "a hostname with dots"),
         (engine.security_opt.iter().any(|option| option == NO_NEW_PRIVILEGES), NO_NEW_PRIVILEGES),
     ];
     restrictions.into_iter().find_map(|(is_used, description)| is_used.then_some(description))

@@ -102,6 +102,14 @@ impl Translator<'_> {
                 self.warn(&at(name, attribute), description);
                 WorkloadKind::CronJob { retries: 0 }
             }
+            "no" | "none" | "false" if mode == "global" => {
+                let attribute = if policy.is_some() { "deploy.restart_policy" } else { "restart" };
+                self.reject(
+                    &at(name, attribute),
+                    "a global service restarts after every exit; to run it once, remove deploy.mode",
+                );
+                WorkloadKind::DaemonSet
+            }
             _ if mode == "global" => WorkloadKind::DaemonSet,
             "no" | "none" | "false" => WorkloadKind::Job { retries: 0, max_restarts: 0 },
             "always" | "unless-stopped" | "any" if !is_awaited && mode != "replicated-job" => WorkloadKind::Deployment,
@@ -211,11 +219,13 @@ impl Translator<'_> {
 
     /// The value of [`BEFORE_SNAPSHOT_ANNOTATION`]. The services of a pod stop together, if any of them asks for it.
     fn before_snapshot(&self, pod: &PodBuilder) -> Option<String> {
-        let mut commands = BTreeMap::new();
+        let (mut commands, mut must_pause) = (BTreeMap::new(), false);
         for name in &pod.services {
             let setting = self.service(name).extension.before_snapshot();
-            if setting.or(self.model.extension.before_snapshot()).is_some_and(|setting| setting == "stop") {
-                return Some("stop".to_owned());
+            match setting.or(self.model.extension.before_snapshot()).and_then(Value::as_str) {
+                Some("stop") => return Some("stop".to_owned()),
+                Some("pause") => must_pause = true,
+                _ => {}
             }
             if let Some(command) = setting
                 && is_command(command)
@@ -228,7 +238,8 @@ impl Translator<'_> {
         }
         // `up` patches the annotations of a Job that keeps running, and so cannot remove one.
         let stored = self.setting.cluster.workload(&pod.name).filter(|stored| stored["kind"] == "Job");
-        stored.and_then(|job| annotation(job, BEFORE_SNAPSHOT_ANNOTATION)).map(|_| "pause".to_owned())
+        let was_set = stored.and_then(|job| annotation(job, BEFORE_SNAPSHOT_ANNOTATION)).is_some();
+        (must_pause || was_set).then(|| "pause".to_owned())
     }
 
     fn check_members(&mut self, pod: &PodBuilder, kind: WorkloadKind) {

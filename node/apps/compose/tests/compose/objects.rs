@@ -51,6 +51,29 @@ fn a_service_gets_its_names_ports_order_and_home() {
 }
 
 #[test]
+fn a_port_on_a_loopback_address_is_closed_to_other_networks() {
+    let mut world = up("services: {db: {image: d, ports: ['127.0.0.1:5432:5432', '8080:80']}}", &[]);
+    let admitted = &world.get("NetworkPolicy", "db--ports")["spec"]["ingress"];
+    assert_eq!(*admitted, json!([{"ports": [{"port": 80, "protocol": "TCP"}]}]));
+    assert_eq!(world.get("Service", "db")["spec"]["ports"][1]["port"], 5432);
+}
+
+#[test]
+fn a_hostname_keeps_its_dots() {
+    let world = up("services: {mail: {image: m, hostname: mail.example.com}, short: {image: m, hostname: one}}", &[]);
+    assert_eq!(engine(&world.template("mail"), "mail")["hostname"], "mail.example.com");
+    assert!(engine(&world.template("short"), "short")["hostname"].is_null());
+}
+
+#[test]
+fn a_global_service_that_must_not_restart_is_rejected() {
+    let dir =
+        ProjectDir::with(&[("compose.yaml", "services: {once: {image: a, restart: 'no', deploy: {mode: global}}}")]);
+    let errors = World::default().plan(&dir).unwrap_err();
+    assert!(errors.len() == 1 && errors[0].contains("services.once.restart: refused"), "{errors:?}");
+}
+
+#[test]
 fn restart_chooses_the_kind() {
     let mut world = up(
         "services:

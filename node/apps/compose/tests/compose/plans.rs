@@ -290,10 +290,10 @@ fn a_clean_stop_before_snapshots_is_asked_for_without_a_restart() {
     let dir = ProjectDir::with(&[("compose.yaml", FILE)]);
     let mut world = World::default();
     world.up(&dir);
-    assert_eq!(values(&world), ["", "", ""]);
+    assert_eq!(values(&world), ["", "", "pause"]);
     let templates = ["db", "queue"].map(|name| world.template(name));
     let stops = format!("{FILE}\nx-skein: {{beforeSnapshot: stop}}");
-    for (file, expected) in [(stops.as_str(), ["stop", "stop", ""]), (FILE, ["", "pause", ""])] {
+    for (file, expected) in [(stops.as_str(), ["stop", "stop", "pause"]), (FILE, ["", "pause", "pause"])] {
         dir.write("compose.yaml", file);
         world.up(&dir);
         assert_eq!(values(&world), expected);

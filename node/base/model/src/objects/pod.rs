@@ -67,6 +67,10 @@ pub struct PodTemplateSpec {
     /// Set for a Compose service, whose containers outlast the pod. Its node fills this in.
     #[serde(skip)]
     pub retention: Option<crate::retained::RetentionKey>,
+    /// Whether it competes for memory and disk space as under Docker: it may swap, has a neutral OOM score, and is not evicted from a node
+    /// under pressure. That holds for Compose's pods, except in a user's namespace. Its node fills this in.
+    #[serde(skip)]
+    pub has_docker_defaults: bool,
     /// See [`super::job::JobSpec::max_restarts`]. Its node fills this in.
     #[serde(skip)]
     pub max_restarts: Option<u32>,

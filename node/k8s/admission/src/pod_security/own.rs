@@ -80,6 +80,7 @@ fn forbidden(options: &EngineOptions, level: SecurityLevel) -> impl Iterator<Ite
         fill: _,
         no_network: _,
         private_ipc: _,
+        hostname: _,
         log: _,
         file_owners: _,
     } = options;

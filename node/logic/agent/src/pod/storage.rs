@@ -69,8 +69,11 @@ impl Pod {
         self.evict(message, ctx);
     }
 
-    /// Whether it can be evicted.
+    /// Whether a node under pressure can evict it.
     pub(crate) fn is_evictable(&self) -> bool {
+        if self.template.as_ref().is_some_and(|template| template.has_docker_defaults) {
+            return false;
+        }
         self.admission == PodAdmission::Admitted && !self.overdue && !self.is_stopping() && !self.is_done()
     }
 

@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
-use skein_model::objects::pod::RestartPolicy;
+use serde_json::json;
+use skein_model::health::{NodeComponent, ResourcePressure};
+use skein_model::objects::pod::{PodTemplateSpec, RestartPolicy};
+use skein_model::objects::priority::PriorityClasses;
 use skein_model::retained::RetentionKey;
+use skein_model::runtime::RuntimeAction;
 use skein_model::status::PodPhase;
 
 use super::super::AgentInput;
@@ -62,4 +66,41 @@ fn a_new_pod_waits_for_the_container_of_its_predecessor() {
     assert_eq!(world.runtime.requested.len(), 1, "only the stop is requested: {:?}", world.runtime.requested);
     world.work();
     assert_eq!(Vec::from_iter(world.runtime.containers.keys()), [&id(1, 1, 0)]);
+}
+
+/// A pod that has a memory limit of 64 MiB, and requests nothing.
+fn limited(has_docker_defaults: bool) -> SlotInputs {
+    let resources = json!({"limits": {"memory": "64Mi"}, "requests": {"memory": "0"}});
+    let json = json!({"spec": {"containers": [{"name": "web", "image": "web:1", "resources": resources}]}});
+    let template = PodTemplateSpec { has_docker_defaults, ..PodTemplateSpec::from_template(&json).unwrap() };
+    SlotInputs { template: Ok(Arc::new(template)), ..mine(0) }
+}
+
+#[test]
+fn only_a_compose_service_swaps_and_has_a_neutral_oom_score() {
+    for (has_docker_defaults, expected) in [(true, (Some(128 << 20), true)), (false, (None, false))] {
+        let (mut world, mut started) = (World::ready(), None);
+        world.learn(limited(has_docker_defaults));
+        while let Some(action) = world.runtime.requested.front() {
+            if let RuntimeAction::Start(spec) = action {
+                started =
+                    Some((spec.extras.engine.memswap_limit.map(|size| size.0), spec.extras.oom_score_adj == Some(0)));
+            }
+            world.carry_out(0, true);
+        }
+        assert_eq!(started, Some(expected));
+    }
+}
+
+#[test]
+fn a_node_under_pressure_evicts_no_compose_service() {
+    for part in [NodeComponent::Memory, NodeComponent::EngineDisk] {
+        for (has_docker_defaults, survivors) in [(true, 1), (false, 0)] {
+            let mut world = running(&limited(has_docker_defaults));
+            let pressure = ResourcePressure { part, short_bytes: 1 << 20, used: [(id(0, 1, 0).uid, 60 << 20)].into() };
+            world.give(AgentInput::Scarce(pressure, PriorityClasses::default()));
+            world.work();
+            assert_eq!(world.running().len(), survivors, "{part:?}");
+        }
+    }
 }

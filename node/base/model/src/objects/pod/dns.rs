@@ -63,8 +63,17 @@ impl PodSpec {
         dns
     }
 
+    /// The host name that an engine option sets.
+    pub fn engine_hostname(&self) -> Option<&str> {
+        self.containers.iter().find_map(|container| container.engine.as_ref()?.hostname.as_deref())
+    }
+
     /// A pod's hostname and its names in `/etc/hosts`, FQDN first.
     pub fn own_names(&self, namespace: &str, name: &str) -> (String, Vec<String>) {
+        if let Some(whole) = self.engine_hostname() {
+            let short = whole.split_once('.').map(|(short, _)| short);
+            return (whole.to_owned(), std::iter::once(whole).chain(short).map(str::to_owned).collect());
+        }
         let short = if self.hostname.is_empty() { name } else { &self.hostname };
         if self.subdomain.is_empty() {
             return (short.to_owned(), vec![short.to_owned()]);

@@ -260,6 +260,8 @@ fn admitted_template(
         for container in template.spec.init_containers.iter_mut().chain(&mut template.spec.containers) {
             container.engine = Some(Arc::new(user::limited(&container.engine.take().unwrap_or_default())));
         }
+    } else {
+        template.has_docker_defaults = template.is_from_compose();
     }
     if has_api {
         // Even if the template no longer names them: a pod keeps its initial sources.
