@@ -76,7 +76,8 @@ fn an_upgrade_is_undone_and_down_spares_what_the_file_calls_external() -> LabRes
         project.run("up -d")?;
         let output = skein(cluster, 1, "undo --yes")?;
         reports(&output, "Done.").and_then(|()| reports(&output, "stays as it is now (data)"))?;
-        reports(&project.run("ps")?, image::NAME)?;
+        // An undo does not wait for pods.
+        eventually("the pod of the earlier image", PATIENCE, || reports(&project.run("ps")?, image::NAME))?;
         let project = Project::write(cluster, "own", image::NAME, "{external: true, name: notes_data}")?;
         reports(&project.run("down -v")?, "The volume data stays, since it is external")?;
         project.claim_uid().map(drop)
