@@ -4,7 +4,7 @@ use serde_json::json;
 use skein_tests::daemon::{StartOptions, var_log};
 use skein_tests::engine::CGROUP_PARENT_FILE;
 
-use super::{LabResult, Project, SKEIN, TIMEOUT, ensure, eventually, form, shell};
+use super::{Cluster, LabResult, Project, SKEIN, TIMEOUT, ensure, eventually, form, shell};
 
 const CAPPED: &str = "/skein-lab-capped";
 
@@ -132,4 +132,52 @@ fn a_pod_on_a_replicated_volume_stays_below_the_engines_cgroup_parent() -> LabRe
         format!("the containers' cgroups are:\n{groups}")
     })?;
     project.run("compose down -v").map(drop)
+}
+
+/// Restarts the engine with these settings.
+fn configure_engine(cluster: &mut Cluster, settings: &serde_json::Value) -> LabResult<()> {
+    cluster.lab().host(1).engine()?.configure(settings)?;
+    cluster.stop_engine(1)?;
+    cluster.start_engine(1)?;
+    let is_back = || shell(cluster.lab().host(1), "docker ps | grep kubernetes && skein status | grep 'All is well'");
+    eventually("the engine's return", TIMEOUT, is_back).map(drop)
+}
+
+#[test]
+fn a_service_without_logging_gets_the_engines_log_settings() -> LabResult<()> {
+    const ROTATED: &str = r#"{"Type":"json-file","Config":{"max-file":"3","max-size":"10000000"}}"#;
+    let mut cluster = form(1, 1)?;
+    let host = cluster.lab().host(1);
+    let project = Project { name: "logs", program: SKEIN, host, any: host, outside: host };
+    let prints = ["sh", "-c", "echo $$((6 * 7))-printed; exec sleep 999"];
+    create(&project, json!({"services": {"web": {"command": prints}}}))?;
+    project.run("compose up -d")?;
+    let waits = "trap exit TERM; sleep 999 & wait";
+    cluster.kubectl_output(1, &["run", "kubernetes", "--image", "bb:1", "--", "sh", "-c", waits], "")?;
+    let log_of = |container: &str| {
+        let id = format!("$(docker ps -q --filter label=skein.dev/container={container})");
+        format!("docker inspect -f '{{{{json .HostConfig.LogConfig}}}}' {id}")
+    };
+    project.prints(&log_of("web"), ROTATED)?;
+    let syslog = json!({"log-driver": "syslog", "log-opts": {"syslog-address": "udp://127.0.0.1:5514"}});
+    let mut previous = ROTATED;
+    for (settings, expected, logged) in [
+        (json!({"log-opts": {"max-size": "1g"}}), r#"{"Type":"json-file","Config":{"max-size":"1g"}}"#, "42-printed"),
+        (syslog, r#""Type":"syslog""#, "42-printed"),
+        (json!({"log-driver": "none"}), r#""Type":"none""#, "keeps no log"),
+    ] {
+        configure_engine(&mut cluster, &settings)?;
+        let host = cluster.lab().host(1);
+        let project = Project { name: "logs", program: SKEIN, host, any: host, outside: host };
+        // As under Docker, the container that exists is started again.
+        eventually("the retained container", TIMEOUT, || project.prints(&log_of("web"), previous))?;
+        project.run("compose up -d --force-recreate --wait")?;
+        project.prints(&log_of("web"), expected)?;
+        eventually("the log", TIMEOUT, || project.prints("compose logs web", logged))?;
+        project.prints("compose logs --since 1h web", "42-printed")?;
+        project.prints("compose run --rm -T web echo shown", "shown")?;
+        project.prints(&log_of("kubernetes"), ROTATED)?;
+        previous = expected;
+    }
+    Ok(())
 }

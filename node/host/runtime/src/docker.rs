@@ -30,6 +30,7 @@ mod installed;
 mod interruption;
 mod kill;
 mod labels;
+mod log_defaults;
 mod logs;
 mod messages;
 mod mounts;
@@ -273,7 +274,9 @@ impl DockerEngine {
         if let Some(engine_id) = &inspected.id {
             self.ids.lock().insert(info.id.clone(), engine_id.clone());
         }
-        if !self::labels::is_sandbox(&info.id) && info.state != ContainerState::Created && container::has_log(inspected)
+        if !self::labels::is_sandbox(&info.id)
+            && info.state != ContainerState::Created
+            && container::has_log_file(inspected)
         {
             // An engine that names no file is reported like one whose files are elsewhere.
             self.log_files.note(&info, inspected.log_path.as_deref().unwrap_or_default());

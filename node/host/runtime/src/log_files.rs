@@ -8,7 +8,7 @@
 //!    `containers` only links into such a directory. No link is followed, and no tree removed.
 //! 4. Nothing is done before the engine has listed its containers, since all else would count as gone.
 //!
-//! The links exist whatever the engine's default log driver. A link is renewed within about 2 s of a log rotation, and
+//! A container whose log driver writes no such file has no links. A link is renewed within about 2 s of a log rotation, and
 //! is removed with its container. Docker puts its directory on another mount when `/` is not a shared mount. The marker
 //! is `.skein-NODE_ID`, and a node repairs its directories every minute. `SKEIN_VAR_LOG` replaces `/var/log`. The
 //! `process` runtime has no such files.

@@ -55,7 +55,8 @@ pub enum LogError {
     },
     /// Its options say that its output is not kept.
     #[error(
-        "container \"{container}\" keeps no log; to get one, remove the logging driver none, or the engine option log"
+        "container \"{container}\" keeps no log; to get one, remove the logging driver none from the service or from its engine's \
+         settings, or the engine option log"
     )]
     NotKept {
         /// The container's name.

@@ -18,6 +18,8 @@ use super::labels::{
 use super::{extras, resolver};
 
 const NO_LOG_DRIVER: &str = "none";
+/// The drivers of Docker and Podman that write a file which log collectors can read.
+pub(super) const FILE_LOG_DRIVERS: [&str; 2] = ["json-file", "k8s-file"];
 /// The CFS period in microseconds, as in the kubelet.
 const CPU_PERIOD_US: i64 = 100_000;
 /// The maximum CFS quota in microseconds: more than any machine has, but accepted by the kernel.
@@ -108,8 +110,16 @@ fn log_config(retention: LogRetention) -> HostConfigLogConfig {
 
 /// Whether the engine keeps the container's output.
 pub(super) fn has_log(inspected: &ContainerInspectResponse) -> bool {
-    let driver = inspected.host_config.as_ref().and_then(|host| host.log_config.as_ref()?.typ.as_deref());
-    driver != Some(NO_LOG_DRIVER)
+    log_driver(inspected) != Some(NO_LOG_DRIVER)
+}
+
+/// Whether the engine writes the container's output to a file for log collectors. Other drivers are read only through the engine.
+pub(super) fn has_log_file(inspected: &ContainerInspectResponse) -> bool {
+    log_driver(inspected).is_none_or(|driver| FILE_LOG_DRIVERS.contains(&driver))
+}
+
+fn log_driver(inspected: &ContainerInspectResponse) -> Option<&str> {
+    inspected.host_config.as_ref()?.log_config.as_ref()?.typ.as_deref()
 }
 
 /// The weight when CPUs are busy: 1024 for each requested core, and at least the engine's default, which is `None`. With the kubelet's

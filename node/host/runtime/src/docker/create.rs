@@ -86,6 +86,7 @@ impl DockerEngine {
         if source != spec.image {
             container::start_from(&mut body, &source, spec);
         }
+        Box::pin(self.defer_to_log_defaults(docker, spec, &source, &mut body)).await?;
         let security = &spec.security;
         if security.user.is_none() && (security.non_root || security.group.is_some()) {
             let of_image = image::user(docker, &source).await.map_err(StartError::create)?;

@@ -90,11 +90,12 @@ impl DockerEngine {
     }
 }
 
-/// Whether Docker has as many files of a log as it keeps, so that it may have dropped an older one. An engine that keeps one file, or
-/// runs on another machine, gives no such sign.
+/// Whether Docker has as many files of a log as it keeps, so that it may have dropped an older one. An engine that keeps one file, has
+/// another driver than `json-file`, or runs on another machine, gives no such sign.
 async fn has_all_log_files(inspected: &ContainerInspectResponse) -> bool {
     let options = inspected.host_config.as_ref().and_then(|host| host.log_config.as_ref()?.config.as_ref());
     let files = options.and_then(|options| options.get("max-file")?.parse::<u32>().ok());
     let Some((path, files @ 2..)) = inspected.log_path.as_deref().zip(files) else { return false };
-    tokio::fs::metadata(format!("{path}.{}", files - 1)).await.is_ok()
+    let is_compressed = options.and_then(|options| options.get("compress")).is_some_and(|value| value == "true");
+    tokio::fs::metadata(format!("{path}.{}{}", files - 1, if is_compressed { ".gz" } else { "" })).await.is_ok()
 }

@@ -32,10 +32,12 @@ pub(super) enum TrialKind {
     GateWithInit,
     GateWithoutInit,
     CgroupParent,
+    LogDefaults,
 }
 
 impl TrialKind {
-    pub(super) const ALL: [Self; 4] = [Self::Start, Self::GateWithInit, Self::GateWithoutInit, Self::CgroupParent];
+    pub(super) const ALL: [Self; 5] =
+        [Self::Start, Self::GateWithInit, Self::GateWithoutInit, Self::CgroupParent, Self::LogDefaults];
 
     pub(super) fn container_name(self, node: &str) -> String {
         let node: String = node.chars().filter(char::is_ascii_alphanumeric).collect();
@@ -44,6 +46,7 @@ impl TrialKind {
             Self::GateWithInit => format!("skein-trial-init-{node}"),
             Self::GateWithoutInit => format!("skein-trial-plain-{node}"),
             Self::CgroupParent => format!("skein-trial-cgroup-{node}"),
+            Self::LogDefaults => format!("skein-trial-log-{node}"),
         }
     }
 }
@@ -54,6 +57,8 @@ pub(super) struct EngineTrials {
     state: Mutex<TrialState>,
     /// Held while the engine's parent cgroup is looked for, since all such trials have one name.
     finding_cgroup_parent: tokio::sync::Mutex<()>,
+    /// Likewise for its log settings.
+    pub(super) finding_log_settings: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +73,8 @@ struct TrialState {
     dir: Option<PathBuf>,
     /// The parent cgroup of this run of the engine, once a trial has shown it.
     cgroup_parent: Option<EngineParent>,
+    /// Whether this run of the engine has log settings, once a trial has shown it.
+    has_log_settings: Option<bool>,
 }
 
 impl EngineTrials {
@@ -104,8 +111,17 @@ impl EngineTrials {
     }
 
     /// The engine may have been restarted with other settings.
-    pub(super) fn forget_cgroup_parent(&self) {
-        self.state.lock().cgroup_parent = None;
+    pub(super) fn forget_settings(&self) {
+        let mut state = self.state.lock();
+        (state.cgroup_parent, state.has_log_settings) = (None, None);
+    }
+
+    pub(super) fn has_log_settings(&self) -> Option<bool> {
+        self.state.lock().has_log_settings
+    }
+
+    pub(super) fn note_log_settings(&self, has_settings: bool) {
+        self.state.lock().has_log_settings = Some(has_settings);
     }
 
     pub(super) fn set_dir(&self, dir: &str) {

@@ -49,7 +49,7 @@ pub(super) async fn watch(engine: &DockerEngine, ledger: &ContainerLedger, event
         let message = match engine.connection.connect().await {
             Ok(docker) => {
                 engine.interruptions.note_engine(true);
-                engine.trials.forget_cgroup_parent();
+                engine.trials.forget_settings();
                 engine.gate_support.connected();
                 watcher.follow(&docker).await
             }

@@ -258,7 +258,10 @@ fn admitted_template(
     template.host_paths = host_path_policy(config, store, &template, maker);
     if is_of_user(store, maker) {
         for container in template.spec.init_containers.iter_mut().chain(&mut template.spec.containers) {
-            container.engine = Some(Arc::new(user::limited(&container.engine.take().unwrap_or_default())));
+            let mut options = user::limited(&container.engine.take().unwrap_or_default());
+            // The engine's own settings may allow a larger log.
+            options.log.get_or_insert_default();
+            container.engine = Some(Arc::new(options));
         }
     } else {
         template.has_docker_defaults = template.is_from_compose();
