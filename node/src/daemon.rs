@@ -322,6 +322,9 @@ async fn run_once(
     if to_discard.is_some() && previous.is_none() && !is_clone {
         leave_other_cluster(&config).await;
     }
+    if let Some(previous) = previous.filter(|_| !is_clone) {
+        joining::save_settings(&config.data_dir, previous, &rows)?;
+    }
     if to_discard.is_some() || has_new_key {
         drop(database);
         quarantine_state(&config.data_dir, has_new_key.then(|| local_keys.node_id()), is_clone)?;

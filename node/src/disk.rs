@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use skein_core::node::is_genesis_row;
+use skein_core::node::{is_genesis_row, is_settings_row};
 use skein_crdt_state::DiskRecord;
 use skein_crdt_state::store::tables;
 use tracing::{debug, error};
@@ -234,7 +234,9 @@ pub fn begin_with(
 ) -> Result<(), DiskError> {
     let unusable = |reason: redb::Error| DiskError::Unusable { path: dir.join(FILE_NAME), reason: reason.to_string() };
     // Each start writes other records than a beginning does.
-    let is_unused = found.iter().all(|(table, key, _)| table == tables::MEMBERS || is_genesis_row(table, key));
+    let is_unused = found
+        .iter()
+        .all(|(table, key, _)| table == tables::MEMBERS || is_genesis_row(table, key) || is_settings_row(table, key));
     if !is_unused {
         first.retain(|(table, key, _)| !is_genesis_row(table, key));
     }

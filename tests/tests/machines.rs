@@ -150,7 +150,19 @@ fn set_up(home: &Home<'_>) -> LabResult<()> {
     home.has_row("attic")
 }
 
+fn give_settings(home: &Home<'_>) -> LabResult<()> {
+    home.cellar().run("kubectl label node attic skein.dev/internet=guarded")?;
+    home.cellar().run("kubectl taint node attic small:PreferNoSchedule").map(drop)
+}
+
+/// Waits until the node of this name has what [`give_settings`] has given it.
+fn has_settings(home: &Home<'_>, name: &str) -> LabResult<()> {
+    let fields = r"{.metadata.labels.skein\.dev/internet} {.spec.taints[0].key}";
+    prints(home.cellar(), &format!("kubectl get node {name} -o jsonpath='{fields}'"), "guarded small").map(drop)
+}
+
 fn joins_again(home: &Home<'_>) -> LabResult<()> {
+    give_settings(home)?;
     rejects(home.attic(), "skein service install --join 42-acorn-actor-album-alley --again", 1, "skein leave")?;
     home.attic().run("systemctl disable --now skein.service")?;
     home.cellar().run("skein remove attic --yes")?;
@@ -160,7 +172,8 @@ fn joins_again(home: &Home<'_>) -> LabResult<()> {
     ensure(NODES.contains(&status), || format!("the manual shows another status than:\n{status}"))?;
     rejects(home.attic(), &format!("skein service install --join {}", home.invite()?), 1, "add --again")?;
     home.follow(NODES, "## Joining again", "attic")?;
-    home.has_row("attic")
+    home.has_row("attic")?;
+    has_settings(home, "attic")
 }
 
 fn moves(home: &Home<'_>) -> LabResult<()> {
@@ -187,6 +200,7 @@ fn is_replaced(home: &Home<'_>) -> LabResult<()> {
 
 fn is_renamed(home: &Home<'_>) -> LabResult<()> {
     let attic = home.attic();
+    give_settings(home)?;
     rejects(attic, "skein service install --name loft", 2, "run `skein leave` and join with --again --name loft")?;
     rejects(attic, "skein service install --pod-range 10.48.0.0/12", 2, "leave that setting out")?;
     attic.run("systemctl disable --now skein.service")?;
@@ -204,7 +218,8 @@ fn is_renamed(home: &Home<'_>) -> LabResult<()> {
     prints(attic, r#"cat "$SKEIN_DATA_DIR.log""#, "a setting is ignored: the setting name is loft")?;
     prints(attic, "skein status", "All is well. 2 machines")?;
     home.follow(NODES, "## Renaming", "attic")?;
-    home.has_row("loft")
+    home.has_row("loft")?;
+    has_settings(home, "loft")
 }
 
 fn directory_moves(home: &Home<'_>) -> LabResult<()> {

@@ -15,7 +15,7 @@ use skein_primitives::Keypair;
 use tracing::info;
 
 use super::identity::{self, ClusterFile, IdentityError};
-use super::{DaemonConfig, DaemonError, host};
+use super::{DaemonConfig, DaemonError, host, joining};
 use crate::disk::{self, Database, DiskRows};
 
 /// A node's state once it belongs to a cluster.
@@ -95,10 +95,12 @@ fn begin_as_admitted(
     let JoinSuccess { members, epochs, peers } = admitted;
     let row =
         |signed: &skein_crdt_state::Envelope| (tables::MEMBERS.to_owned(), signed.digest().to_vec(), signed.encode());
-    disk::begin_with(dir, database, rows, members.iter().map(|signed| row(signed)).collect())?;
+    let first = members.iter().map(|signed| row(signed)).chain(joining::saved_settings(dir, &cluster)?);
+    disk::begin_with(dir, database, rows, first.collect())?;
     identity::store_addresses(dir, &peers)?;
     file::store(dir, seal, &epochs)?;
     cluster_file.store(dir)?;
+    joining::drop_saved_settings(dir)?;
     Ok(ClusterEntry { file: cluster_file, cluster, epochs, book: peers })
 }
 

@@ -8,9 +8,14 @@
 //! 5. Volumes are not touched. The state is quarantined only after the admission, and the key is replaced after that, so the new key never
 //!    meets the votes of the old one.
 //! 6. A [clone](super::clones) is the exception to rules 3 and 5: its key and its volumes are another machine's, which keeps them.
+//! 7. The node keeps its labels, taints and cordon, unless it is a clone. They wait in a file between the old state and the new one, so
+//!    that a join which is interrupted there and repeated still has them.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+use skein_core::node::rejoin_row;
 use skein_crdt_state::members::MemberRegistry;
 use skein_crdt_state::store::tables;
 use skein_crdt_state::{ClusterId, Envelope};
@@ -24,12 +29,44 @@ use skein_primitives::{Keypair, NodeId};
 use tokio::sync::mpsc;
 use tracing::info;
 
-use super::identity::{self, ClusterFile};
+use super::identity::{self, ClusterFile, IdentityError};
 use super::{DaemonConfig, DaemonError, belongs_to_a_cluster, clean_up, start_net};
 use crate::disk::DiskRows;
 
 /// How many keys are tried: the node's, the one of an interrupted join, and a fresh one.
 const MAX_KEYS: usize = 3;
+
+/// The file of rule 7.
+const SETTINGS_FILE: &str = "rejoin-settings.json";
+
+/// The content of [`SETTINGS_FILE`].
+#[derive(Serialize, Deserialize)]
+struct SavedSettings {
+    cluster: String,
+    /// For the new state.
+    rows: DiskRows,
+}
+
+/// Rule 7, before the `previous` membership's state is archived.
+pub(super) fn save_settings(dir: &Path, previous: &ClusterFile, rows: &DiskRows) -> Result<(), IdentityError> {
+    let saved = SavedSettings { cluster: previous.cluster.clone(), rows: Vec::from_iter(rejoin_row(rows)) };
+    identity::write(&dir.join(SETTINGS_FILE), serde_json::json!(saved).to_string().as_bytes(), 0o600)
+}
+
+/// The rows that [`save_settings`] has left for a new membership of a cluster.
+pub(super) fn saved_settings(dir: &Path, cluster: &ClusterId) -> Result<DiskRows, IdentityError> {
+    let saved = identity::read_json::<SavedSettings>(&dir.join(SETTINGS_FILE))?;
+    Ok(saved.filter(|saved| saved.cluster == cluster.to_string()).map_or_else(DiskRows::new, |saved| saved.rows))
+}
+
+/// Call it once the new state is complete.
+pub(super) fn drop_saved_settings(dir: &Path) -> Result<(), IdentityError> {
+    let path = dir.join(SETTINGS_FILE);
+    match std::fs::remove_file(&path) {
+        Err(source) if source.kind() != ErrorKind::NotFound => Err(IdentityError::File { path, source }),
+        _ => Ok(()),
+    }
+}
 
 /// The transport, and the key that it runs with.
 pub(super) struct KeyedTransport {

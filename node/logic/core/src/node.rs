@@ -75,8 +75,9 @@ pub use interface::{Effect, Input, Lane, MAX_CONTROL_BYTES};
 pub use membership::credentials::{MAX_CREDENTIALS_BYTES, MAX_INTRODUCTION, MAX_REMOVALS_BYTES, credentials, removals};
 pub use membership::join::check_name;
 pub use membership::restarts::RestartStatus;
+pub use membership::settings::rejoin_row;
 pub use replication::sync::{DigestDifferences, DiskMark};
-pub use storage::meta::{genesis_record, genesis_row, is_genesis_row, read_vote};
+pub use storage::meta::{genesis_record, genesis_row, is_genesis_row, is_settings_row, read_vote};
 pub(crate) use timer::NodeTimer;
 pub use token::{KnownToken, TOKEN_KIND, TokenSpec};
 pub use volumes::claim_dirs::LocalClaimDir;
@@ -187,6 +188,7 @@ pub struct Node {
     surroundings: network::sites::SiteObservations,
     /// See [`Node::set_origin`].
     origin: skein_netplan::public::JoinOrigin,
+    settings: membership::settings::NodeSettings,
 }
 
 impl Node {

@@ -1,5 +1,6 @@
 //! What this node publishes about itself: its status, its health, its devices and its Node object. Also reads other nodes' status.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use skein_agent as agent;
@@ -20,15 +21,24 @@ use super::lookups::reported_devices;
 
 impl Node {
     pub(super) fn publish_status(&mut self, now: Now) {
-        let body = postcard::to_vec(&self.status).unwrap_or_default();
+        let body = self.status_report();
         self.publish(now, "node", &body);
+    }
+
+    fn status_report(&self) -> Vec<u8> {
+        let mut status = Cow::Borrowed(&self.status);
+        // Rule 4 of `membership/settings.rs`.
+        if self.are_settings_pending() {
+            status.to_mut().capacity.max_pods = 0;
+        }
+        postcard::to_vec(&*status).unwrap_or_default()
     }
 
     /// Reports the release that this node runs, after it has started as an earlier one so that it could still go back. `false`: it is too
     /// early.
     pub fn report_release(&mut self, now: Now, release: u32) -> bool {
         (self.config.protocol_version, self.status.protocol_version) = (release, release);
-        let body = postcard::to_vec(&self.status).unwrap_or_default();
+        let body = self.status_report();
         self.report_for_daemon(now, "node", &body)
     }
 

@@ -11,6 +11,7 @@ pub(super) mod join;
 pub(super) mod release;
 pub(super) mod restarts;
 pub(super) mod rollback;
+pub(super) mod settings;
 pub(super) mod shutdown;
 
 use std::collections::BTreeSet;

@@ -178,6 +178,7 @@ impl Node {
         }
         self.record_cutovers(now);
         self.ensure_node_object(now);
+        self.sync_settings(now);
         self.paths_changed(now);
         self.update_network(now);
         self.run_daemons(now);

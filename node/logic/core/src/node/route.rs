@@ -432,7 +432,10 @@ impl Node {
                 StoreChange::Report(node, section) if &**section == reachability::REPORT_SECTION => {
                     self.reachability_reported(now, *node);
                 }
-                StoreChange::Object(key) if key.kind().as_str() == NODE_KIND => self.paths_changed(now),
+                StoreChange::Object(key) if key.kind().as_str() == NODE_KIND => {
+                    self.sync_settings(now);
+                    self.paths_changed(now);
+                }
                 StoreChange::Object(key) if key.kind().as_str() == skein_model::release::record::KIND => {
                     self.record_cutovers(now);
                 }

@@ -30,6 +30,7 @@ use super::membership::join::{check_name, removal_notice};
 use super::membership::release::OutdatedPeers;
 use super::membership::restarts::RestartState;
 use super::membership::rollback::RollbackDetector;
+use super::membership::settings::NodeSettings;
 use super::network::NetworkState;
 use super::network::paths::KnownPaths;
 use super::network::reachability::LinkMonitor;
@@ -101,11 +102,13 @@ pub(super) fn start(
     let (trash, corrupt) = restore_trash(&config, trash, meta.running_ms());
     let running_time = RunningTime::resume(meta.running_ms().max(trash.latest_ms()), now);
     let rollback = RollbackDetector::restore(&meta, rng_for(config.seed ^ store.boot(), 11).random());
+    let settings = NodeSettings::restore(&meta);
     damaged.extend(meta.damaged().into_iter().chain(corrupt));
     let boot = store.boot();
     let mut node = assemble(config, store, vote, boot, now);
     node.trash = trash;
     node.rollback = rollback;
+    node.settings = settings;
     node.running_time = running_time;
     node.catch_up.lacks_state = lacks_state;
     if lacks_state {
@@ -191,6 +194,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64, now: 
         reach: ReportFreshness::default(),
         paths: KnownPaths::default(),
         origin: skein_netplan::public::JoinOrigin::default(),
+        settings: NodeSettings::default(),
         sites: skein_model::sites::Sites::default(),
         links: LinkMonitor::default(),
         surroundings: SiteObservations::default(),
@@ -259,6 +263,7 @@ impl Node {
             self.effects.push_back(Effect::Notice(LOST_STATE.to_owned()));
         }
         self.effects.push_back(Effect::Rotations(self.store.rotations()));
+        self.sync_settings(now);
         self.members_changed(now);
         search_for_peer(self.local_id, &self.store, &mut self.election, now);
         self.paths_reported(now, self.local_id);

@@ -11,6 +11,7 @@ use skein_primitives::NodeId;
 
 use super::paths::KnownPaths;
 use crate::node::lookups::local_node_object;
+use crate::node::membership::settings::NodeSettings;
 use crate::node::{NodeConfig, Peers};
 
 fn peer_addresses(status: &NodeStatus) -> impl Iterator<Item = IpAddr> {
@@ -21,6 +22,7 @@ fn peer_addresses(status: &NodeStatus) -> impl Iterator<Item = IpAddr> {
 pub(crate) struct PublicView<'a> {
     pub(crate) local_id: NodeId,
     pub(crate) origin: JoinOrigin,
+    pub(crate) settings: &'a NodeSettings,
     pub(crate) config: &'a NodeConfig,
     pub(crate) store: &'a Store,
     pub(crate) status: &'a NodeStatus,
@@ -29,14 +31,17 @@ pub(crate) struct PublicView<'a> {
     pub(crate) sites: &'a Sites,
 }
 
-impl PublicView<'_> {
+impl<'a> PublicView<'a> {
+    /// What an administrator has chosen for this node to offer.
+    pub(super) fn internet_label(&self) -> Option<&'a str> {
+        let key = local_node_object(self.local_id, self.config, self.store);
+        let stored = key.as_ref().and_then(|key| self.store.object(key)?.get(LABEL_LEAF)).and_then(Scalar::as_str);
+        stored.or_else(|| self.settings.text(LABEL_LEAF).filter(|_| self.settings.are_pending(key.as_ref())))
+    }
+
     /// What this node offers visitors with global addresses.
     pub(super) fn offer(&self) -> PublicOffer {
-        PublicOffer::new(
-            internet_label(self.local_id, self.config, self.store),
-            self.is_public(),
-            self.origin == JoinOrigin::BeforeGuards,
-        )
+        PublicOffer::new(self.internet_label(), self.is_public(), self.origin == JoinOrigin::BeforeGuards)
     }
 
     /// Which Ingresses this node serves to those visitors.
@@ -70,11 +75,6 @@ impl PublicView<'_> {
         let has_no_neighbour = links.peek().is_some() && !links.any(MeasuredLink::is_near);
         self.sites.are_several() || has_no_neighbour || self.peers.linked.iter().any(is_far)
     }
-}
-
-/// What an administrator has chosen for this node to offer.
-pub(super) fn internet_label<'a>(local_id: NodeId, config: &'a NodeConfig, store: &'a Store) -> Option<&'a str> {
-    store.object(&local_node_object(local_id, config, store)?)?.get(LABEL_LEAF).and_then(Scalar::as_str)
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use skein_netplan::virtual_ip::LocalAddress;
 use skein_primitives::NodeId;
 
 use super::ingresses::{ingresses_with_missing_class, pre_cutover_ingresses, served_ingresses};
-use super::public::{PublicView, internet_label};
+use super::public::PublicView;
 use super::sites::sole_relay;
 use crate::node::Node;
 use crate::node::lookups::shares_site;
@@ -34,6 +34,7 @@ macro_rules! public_view {
         PublicView {
             local_id: $node.local_id,
             origin: $node.origin,
+            settings: &$node.settings,
             config: &$node.config,
             store: &$node.store,
             status: &$node.status,
@@ -83,7 +84,7 @@ impl Node {
 
     /// What an administrator has chosen for this node to offer.
     pub fn internet_label(&self) -> Option<&str> {
-        internet_label(self.local_id, &self.config, &self.store)
+        public_view!(self).internet_label()
     }
 
     /// This node's next request to its host's pod network. A host without a pod network gets no requests.

@@ -1,5 +1,5 @@
-//! Local metadata: the vote, boot number, running time, cluster id, and the steps of this disk and its peers' disks. These rows are
-//! unsigned, so each has a checksum.
+//! Local metadata: the vote, boot number, running time, cluster id, the Node object's settings, and the steps of this disk and its
+//! peers' disks. These rows are unsigned, so each has a checksum.
 //!
 //! A *step* is one batch of writes that changed the state, and a disk's [`Lineage`] records its steps. Peers remember each other's last
 //! step to detect a disk that went back in time. `membership/rollback.rs` has the rules.
@@ -26,6 +26,7 @@ const BOOT: &[u8] = b"boot";
 const CLUSTER: &[u8] = b"cluster";
 const LOST: &[u8] = b"lost";
 const RUNNING: &[u8] = b"running";
+const SETTINGS: &[u8] = b"settings";
 const STEPS: &[u8] = b"steps";
 /// Followed by a peer's id.
 const SEEN: &[u8] = b"seen/";
@@ -105,6 +106,11 @@ impl LocalMetadata {
         postcard::from_bytes(self.rows.get(STEPS)?).ok()
     }
 
+    /// See `membership/settings.rs`.
+    pub(crate) fn settings(&self) -> Option<&[u8]> {
+        self.rows.get(SETTINGS).map(Vec::as_slice)
+    }
+
     /// The last step that each peer has announced.
     pub(crate) fn peer_steps(&self) -> BTreeMap<NodeId, DiskStep> {
         let steps = self.rows.iter().filter_map(|(key, bytes)| {
@@ -138,8 +144,22 @@ pub fn genesis_record(cluster: ClusterId) -> DiskRecord {
 
 /// [`genesis_record`] as a start reads it.
 pub fn genesis_row(cluster: ClusterId) -> DiskRow {
-    let DiskRecord { table, key, value } = genesis_record(cluster);
+    as_read(genesis_record(cluster))
+}
+
+/// A record as a start reads it.
+pub(crate) fn as_read(DiskRecord { table, key, value }: DiskRecord) -> DiskRow {
     (table.to_owned(), key.to_vec(), value.unwrap_or_default().to_vec())
+}
+
+/// Whether a row holds the settings of a Node object, as a [`rejoin_row`](crate::node::rejoin_row) does.
+pub fn is_settings_row(table: &str, key: &[u8]) -> bool {
+    table == META && key == SETTINGS
+}
+
+/// The row that holds the settings of the Node object.
+pub(crate) fn settings_row(settings: Vec<u8>) -> DiskRecord {
+    row(SETTINGS, settings)
 }
 
 /// Whether a row is the [`genesis_record`] of whichever cluster.
