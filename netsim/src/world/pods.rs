@@ -33,6 +33,7 @@ impl World {
             ports_in_use: BTreeSet::new(),
             range: RANGE.parse().ok(),
             firewall: std::sync::Arc::default(),
+            confirmed_rules: None,
         };
         let input = Box::new(Input::Network(Ok(Box::new(host))));
         self.after(ENGINE_AFTER_US, WorldEvent::Hear { host: number, start, input });

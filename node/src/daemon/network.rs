@@ -244,6 +244,7 @@ impl NetworkTask {
             inner_listeners: self.host.inner_listeners.clone(),
             range: self.range.map(|range| range.whole()),
             firewall: self.guards.status(),
+            confirmed_rules: self.guards.confirmed_rules(),
         }
     }
 
@@ -433,8 +434,14 @@ impl NetworkTask {
         let has_new_guard = self.firewall.guard_proxy(self.guards.docker_user_ports(&plan.outside.proxy_ports));
         let is_first = self.tries.is_some() || is_news || has_new_guard;
         let is_check = is_check || is_first;
-        if is_check && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
-            info!("somebody had taken the pod network's rules out of the packet filter; they are there again");
+        if is_check {
+            let was_damaged = self.firewall.restore_rules().await.map_err(|error| error.to_string())?;
+            if was_damaged && !is_first {
+                info!("somebody had taken the pod network's rules out of the packet filter; they are there again");
+            }
+            if self.guards.confirm(!was_damaged) {
+                self.report_host().await;
+            }
         }
         let mesh = MeshConfig {
             secret: self.secret.clone(),

@@ -54,7 +54,7 @@ fn rule_for_a_client_holds_everywhere(cluster: &Cluster, project: &Project<'_>) 
     change_rule(cluster, &[1], "-I", &rule)?;
     await_ports(project.outside, &[], &[NODES[0], NODES[1], NODES[2], VIRTUAL_IP])?;
     await_ports(cluster.lab().host(3), &[NODES[1]], &[])?;
-    await_status(project, "Port 8090 of clients/web is unguarded on h2 and h3.")?;
+    await_status(project, "Port 8090 of clients/web would be closed on h2 and h3.")?;
     project.prints("compose up -d", "guards port 8090 of clients/web on h1, but not on h2 and h3")?;
     change_rule(cluster, &[2, 3], "-I", &rule)?;
     await_status(project, "All is well")?;
@@ -148,4 +148,75 @@ fn a_client_keeps_its_address_and_meets_the_pods_firewall_at_every_node() -> Lab
     print_line("the pod's node loses its power");
     cluster.power_off(1)?;
     await_ports(cluster.lab().host(4), &[NODES[1], NODES[2], VIRTUAL_IP], &[])
+}
+
+/// The status at the second node, in one line.
+fn second_status(cluster: &Cluster) -> LabResult<String> {
+    let status = shell(cluster.lab().host(2), "skein status || true")?;
+    Ok(Vec::from_iter(status.split_whitespace()).join(" "))
+}
+
+/// Runs the command that the status advises for a kind of resource.
+fn accept_clients(cluster: &Cluster, resource: &str) -> LabResult<()> {
+    let status = second_status(cluster)?;
+    let start = format!("kubectl -n clients annotate {resource} ");
+    let command = status.split('`').find(|part| part.starts_with(&start));
+    let command = command.ok_or_else(|| LabError::new(format!("no advice for the {resource}: {status}")))?;
+    cluster.kubectl_output(2, &Vec::from_iter(command.split(' ').skip(1)), "").map(drop)
+}
+
+#[test]
+fn a_port_stays_closed_on_a_node_that_lacks_the_guard_of_its_home() -> LabResult<()> {
+    let mut cluster = form(4, 3)?;
+    all_vote(&cluster)?;
+    let (host, outside) = (cluster.lab().host(1), cluster.lab().host(4));
+    let project = Project { name: "clients", program: SKEIN, host, any: host, outside };
+    project.copy()?;
+    project.run(&format!(
+        "sed -i 's/\"8090:8080\"/&, \"8091:8080\"/' compose.yaml; compose up -d --wait --address {VIRTUAL_IP}"
+    ))?;
+    // ufw and Docker set this policy by default, and it guards nothing.
+    shell(host, "iptables -w -P FORWARD DROP")?;
+    let rules = [8090, 80].map(|port| format!("-s 192.0.2.0/24 -p tcp -m conntrack --ctorigdstport {port} -j DROP"));
+    rules.iter().try_for_each(|rule| change_rule(&cluster, &[1], "-I", rule))?;
+    await_status(&project, "Port 8090 of clients/web would be closed on h2 and h3.")?;
+    await_status(&project, "Port 80 of clients/web would be closed on h2 and h3.")?;
+    await_ports(outside, &NODES, &[])?;
+
+    print_line("the home is lost and removed, and the other daemons restart");
+    cluster.power_off(1)?;
+    shell(cluster.lab().host(2), "skein remove h1 --yes")?;
+    cluster.refresh_credentials(2, &[2, 3])?;
+    [2, 3].into_iter().try_for_each(|number| cluster.daemon(number).stop().map(drop))?;
+    [2, 3].into_iter().try_for_each(|number| cluster.start_again(number).map(drop))?;
+    let (member, client) = (cluster.lab().host(2), cluster.lab().host(4));
+    let others = [NODES[1], NODES[2], VIRTUAL_IP];
+    let unguarded = others.map(|address| format!("{CURL} -f {address}:8091/cgi-bin/client")).join(" && ");
+    eventually("the port without a guard", TIMEOUT, || shell(client, &unguarded))?;
+    for address in others {
+        let response = shell(client, &format!("{CURL} -f {address}:8090/cgi-bin/client"));
+        ensure(response.is_err(), || format!("the guarded port is open at {address}"))?;
+    }
+    await_ingress(client, ["000", "503", "503"])?;
+    for text in
+        ["error: Port 8090 of clients/web is closed on h", "error: Port 80 of clients/web is closed on h2 and h3."]
+    {
+        eventually(text, TIMEOUT, || {
+            second_status(&cluster).and_then(|status| ensure(status.contains(text), || status.clone()))
+        })?;
+    }
+    shell(member, "skein history >history; ! grep -i firewall history")?;
+
+    print_line("the rule opens the port, and so does the annotation");
+    change_rule(&cluster, &[2, 3], "-I", &rules[0])?;
+    await_ports(client, &others, &[])?;
+    change_rule(&cluster, &[2, 3], "-D", &rules[0])?;
+    await_ports(client, &[], &others)?;
+    for resource in ["service", "ingress"] {
+        eventually("the advice", TIMEOUT, || accept_clients(&cluster, resource))?;
+    }
+    await_ports(client, &others, &[])?;
+    await_ingress(client, ["000", "200", "200"])?;
+    let status = second_status(&cluster)?;
+    ensure(!status.contains("of clients/web"), || status.clone())
 }

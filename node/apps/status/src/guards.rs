@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use skein_values::compose::WORKLOAD_LABEL;
 
 use super::words::list;
 use super::{Issue, IssueKind, Remedy, Severity, StatusInputs};
@@ -37,8 +38,20 @@ pub struct PortFinding {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum PortFindingKind {
-    /// The service runs on `machines`, which lack this rule of its project's home.
+    /// The port is closed: the service runs on `machines`, which lack this rule of its project's home.
     LostGuard {
+        rule: String,
+        #[serde(rename = "machines")]
+        nodes: Vec<String>,
+    },
+    /// No proxy serves the service's Ingress: `machines` are all that are up, and lack this rule of its project's home.
+    ClosedIngress {
+        rule: String,
+        #[serde(rename = "machines")]
+        nodes: Vec<String>,
+    },
+    /// The service could move to `machines`, which lack this rule of its project's home. The port would be closed then.
+    MissingHomeGuard {
         rule: String,
         #[serde(rename = "machines")]
         nodes: Vec<String>,
@@ -83,10 +96,28 @@ impl PortFinding {
         let Self { namespace, workload, port, node, kind } = self;
         let service = format!("{namespace}/{workload}");
         let port = port.map(|port| port.to_string()).unwrap_or_default();
+        let accept = |resource: &str| {
+            format!(
+                "To serve every client instead, also from the internet, run `kubectl -n {namespace} annotate {resource} -l \
+                 {WORKLOAD_LABEL}={workload} --overwrite skein.dev/public=true`."
+            )
+        };
         match kind {
             PortFindingKind::LostGuard { rule, nodes } => format!(
-                "Port {port} of {service} is open now: the service runs on {}, without the firewall rule that guards the port on \
-                 {node}. Repeat the rule there, or keep the service on {node} with a placement constraint. The rule: {rule}",
+                "Port {port} of {service} is closed: the service runs on {}, without the firewall rule that guards the port on \
+                 {node}, its project's home. Repeat the rule there, with the jumps and exceptions before it. {} The rule: {rule}",
+                names(nodes),
+                accept("service")
+            ),
+            PortFindingKind::ClosedIngress { rule, nodes } => format!(
+                "The Ingress of {service} is not served, because the firewall rule that guards port {port} on {node}, its \
+                 project's home, is missing on {}. Repeat the rule there, with the jumps and exceptions before it. {} The rule: {rule}",
+                names(nodes),
+                accept("ingress")
+            ),
+            PortFindingKind::MissingHomeGuard { rule, nodes } => format!(
+                "A firewall rule guards port {port} of {service} on {node}, but not on {}, where the service can run too. The port \
+                 would be closed there. Repeat the rule there, with the jumps and exceptions before it. The rule: {rule}",
                 names(nodes)
             ),
             PortFindingKind::MissingOutgoingRule { rule, nodes } => format!(
@@ -125,16 +156,19 @@ impl PortFinding {
 
     fn issue(&self) -> Option<Issue> {
         let Self { namespace, workload, port, kind, .. } = self;
-        let (level, nodes) = match kind {
-            PortFindingKind::LostGuard { nodes, .. } => (Severity::Error, names(nodes)),
+        let (level, state, nodes) = match kind {
+            PortFindingKind::LostGuard { nodes, .. } | PortFindingKind::ClosedIngress { nodes, .. } => {
+                (Severity::Error, "is closed", names(nodes))
+            }
+            PortFindingKind::MissingHomeGuard { nodes, .. } => (Severity::Warning, "would be closed", names(nodes)),
             PortFindingKind::MissingGuard { nodes, .. } | PortFindingKind::MissingOutgoingRule { nodes, .. } => {
-                (Severity::Warning, names(nodes))
+                (Severity::Warning, "is unguarded", names(nodes))
             }
             _ => return None,
         };
         let (title, id) = match port {
             Some(port) => (
-                format!("Port {port} of {namespace}/{workload} is unguarded on {nodes}."),
+                format!("Port {port} of {namespace}/{workload} {state} on {nodes}."),
                 format!("{namespace}/{workload} {port}"),
             ),
             // The rule is the same for all services of a project.
@@ -150,8 +184,10 @@ fn names(nodes: &[String]) -> String {
 
 pub(super) fn issues(inputs: &StatusInputs) -> Vec<Issue> {
     let mut ids = BTreeSet::new();
-    let of_ports = inputs.port_findings.iter().filter_map(PortFinding::issue);
-    let mut troubles: Vec<Issue> = of_ports.filter(|issue| ids.insert(issue.id.clone())).collect();
+    let mut troubles: Vec<Issue> = inputs.port_findings.iter().filter_map(PortFinding::issue).collect();
+    // Of the findings about one port, the worst is shown.
+    troubles.sort_by_key(|issue| issue.level);
+    troubles.retain(|issue| ids.insert(issue.id.clone()));
     for (node, firewall) in &inputs.firewalls {
         troubles.extend(firewall.relay_error.as_ref().map(|error| no_relay(node, error)));
         troubles.extend(firewall.has_strict_forward_ports.then(|| strict_forward_ports(node)));

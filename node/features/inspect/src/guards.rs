@@ -13,8 +13,11 @@ use skein_netplan::endpoint_checks;
 use skein_netplan::endpoints::{NameIn, ServiceEndpoint};
 use skein_netplan::exposure::host_ports_of;
 use skein_netplan::guard::{FirewallStatus, PROXY_PORTS, PortGuard, PublishedPort};
+use skein_netplan::home_guard::{GuardedHome, guarded_homes};
+use skein_netplan::public;
 use skein_netplan::relay::{RelayObstacle, bypassed_entry_guard};
 use skein_netplan::service::{ServiceSpec, ServiceType};
+use skein_primitives::NodeId;
 use skein_status::guards::{HostFirewall, MAX_PORT_FINDINGS, PortFinding, PortFindingKind};
 use skein_values::compose::WORKLOAD_LABEL;
 use skein_values::json::text;
@@ -24,6 +27,7 @@ struct NetworkNode<'a> {
     name: Arc<str>,
     labels: BTreeMap<String, String>,
     firewall: &'a FirewallStatus,
+    is_alive: bool,
 }
 
 /// How clients come to a port.
@@ -31,6 +35,7 @@ struct NetworkNode<'a> {
 enum EntryPoint {
     AnyNode,
     PodsNode,
+    HostPort,
     Proxy,
 }
 
@@ -56,32 +61,51 @@ pub(crate) fn port_findings(node: &Node) -> Vec<PortFinding> {
     let has_nothing = |firewall: &FirewallStatus| {
         firewall.ruleset.chains.is_empty() && firewall.outgoing_rules.is_empty() && firewall.relay_error.is_none()
     };
-    if node.firewalls().count() < 2 || node.firewalls().all(|(_, firewall)| has_nothing(firewall)) {
+    let homes = guarded_homes(node.store());
+    let are_alike = node.firewalls().count() < 2 || node.firewalls().all(|(_, firewall)| has_nothing(firewall));
+    if homes.is_empty() && are_alike {
         return Vec::new();
     }
     let Some(endpoints) = node.projection().network().map(|network| &network.endpoints) else { return Vec::new() };
-    let ingresses = Vec::from_iter(node.served_ingresses().into_iter().map(|(_, name, ingress)| (name, ingress)));
+    let mut ingresses = Vec::from_iter(node.served_ingresses().into_iter().map(|(_, name, ingress)| (name, ingress)));
+    ingresses.retain(|(_, ingress)| ingress["metadata"]["annotations"][public::ANNOTATION] != "true");
     let (machines, proxied) = (nodes(node), endpoint_checks::proxied_services(&ingresses, endpoints));
     let mut by_namespace: BTreeMap<&str, BTreeSet<PortFinding>> = BTreeMap::new();
     for (name, spec) in endpoints.services().filter(|(_, spec)| spec.is_of_project) {
         let findings = by_namespace.entry(&name.0).or_default();
         for endpoint in endpoints.for_service(name).filter(|endpoint| !endpoint.terminating && !endpoint.is_lost) {
             let Some(pod) = pod_of(node, name, &endpoint) else { continue };
-            let placement = PodPlacement::new(node, &pod, &machines);
+            let placement = PodPlacement::new(node, &pod, &machines, homes.get(&name.0));
             findings.extend(placement.outgoing_findings());
+            let pod_name: NameIn = (name.0.clone(), text(&pod["metadata"]["name"]).into());
             for (entry, port) in ports(spec, &endpoint, &pod, proxied.contains(name)) {
-                findings.extend(placement.findings(entry, port));
+                let needs_guard = match entry {
+                    EntryPoint::AnyNode | EntryPoint::PodsNode => spec.needs_home_guard(),
+                    EntryPoint::HostPort => !endpoints.has_public_service(&pod_name),
+                    EntryPoint::Proxy => true,
+                };
+                if let Some(closure) = placement.closure(entry, port).filter(|_| needs_guard) {
+                    findings.insert(closure);
+                    continue;
+                }
+                findings.extend(placement.missing_guards(port).into_iter().filter(|_| needs_guard));
+                findings.extend(placement.unserved(entry, port));
             }
         }
     }
     by_namespace.into_values().flat_map(|findings| findings.into_iter().take(MAX_PORT_FINDINGS)).collect()
 }
 
-fn nodes(node: &Node) -> Vec<NetworkNode<'_>> {
-    let machine = |(id, firewall)| {
+fn nodes<'a>(node: &'a Node) -> Vec<NetworkNode<'a>> {
+    let machine = |(id, firewall): (&NodeId, &'a FirewallStatus)| {
         let name = node.projection().node_name(id);
         let labels = object(node, NODES.kind(), "", &name).map(|node| text_map(node["metadata"].get("labels")));
-        NetworkNode { name, labels: labels.unwrap_or_default(), firewall }
+        NetworkNode {
+            name,
+            labels: labels.unwrap_or_default(),
+            firewall,
+            is_alive: *id == node.me() || node.alive().contains(id),
+        }
     };
     let mut machines: Vec<NetworkNode<'_>> = node.firewalls().map(machine).collect();
     machines.sort_by_key(|machine| machine.name.clone());
@@ -119,7 +143,7 @@ fn ports(
             continue;
         };
         let target = declared["containerPort"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or(published);
-        ports.push((EntryPoint::PodsNode, PublishedPort { protocol, published, target }));
+        ports.push((EntryPoint::HostPort, PublishedPort { protocol, published, target }));
     }
     ports.extend(
         PROXY_PORTS.into_iter().filter(|_| is_proxied).map(|port| (EntryPoint::Proxy, PublishedPort::from_proxy(port))),
@@ -132,39 +156,67 @@ struct PodPlacement<'a> {
     pod: &'a Value,
     nodes: &'a [NetworkNode<'a>],
     current: Option<&'a NetworkNode<'a>>,
-    /// The node that the pod prefers, which is its project's home.
-    home: Option<&'a NetworkNode<'a>>,
+    /// The node that the pod prefers, while that node reports.
+    preferred: Option<&'a NetworkNode<'a>>,
+    home: Option<&'a GuardedHome>,
     eligible: Vec<&'a NetworkNode<'a>>,
 }
 
 impl<'a> PodPlacement<'a> {
-    fn new(node: &Node, pod: &'a Value, nodes: &'a [NetworkNode<'a>]) -> Self {
+    fn new(node: &Node, pod: &'a Value, nodes: &'a [NetworkNode<'a>], home: Option<&'a GuardedHome>) -> Self {
         let namespace = text(&pod["metadata"]["namespace"]);
         let needs = PodNeeds::from_pod(pod, namespace);
         let current = nodes.iter().find(|machine| pod["spec"]["nodeName"] == *machine.name);
-        let home = nodes.iter().find(|machine| needs.node_affinity.preference(&machine.name, &machine.labels) > 0);
+        let preferred = nodes.iter().find(|machine| needs.node_affinity.preference(&machine.name, &machine.labels) > 0);
         let is_eligible = |machine: &&NetworkNode<'_>| {
             needs.node_selector.iter().all(|(key, value)| machine.labels.get(key) == Some(value))
                 && needs.node_affinity.admits(&machine.name, &machine.labels)
         };
         let is_pinned = needs.volume_claims.iter().any(|claim| is_on_one_node(node, namespace, claim));
         let eligible = if is_pinned { Vec::from_iter(current) } else { nodes.iter().filter(is_eligible).collect() };
-        PodPlacement { pod, nodes, current, home, eligible }
+        PodPlacement { pod, nodes, current, preferred, home, eligible }
     }
 
-    fn findings(&self, entry: EntryPoint, port: PublishedPort) -> Vec<PortFinding> {
+    /// Why no client reaches a port at all, if that is for lack of the home's guard.
+    fn closure(&self, entry: EntryPoint, port: PublishedPort) -> Option<PortFinding> {
+        let home = self.home?;
+        let kind = if entry == EntryPoint::Proxy {
+            let alive = || self.nodes.iter().filter(|node| node.is_alive);
+            let (rule, nodes) = lacking_home_guard(home, alive(), port)?;
+            (nodes.len() == alive().count()).then_some(PortFindingKind::ClosedIngress { rule, nodes })?
+        } else {
+            let (rule, nodes) = lacking_home_guard(home, self.current.into_iter(), port)?;
+            PortFindingKind::LostGuard { rule, nodes }
+        };
+        Some(self.finding(&home.node, Some(port), kind))
+    }
+
+    /// The eligible nodes that lack the guard of the pod's home, or that of its node.
+    fn missing_guards(&self, port: PublishedPort) -> Vec<PortFinding> {
+        let eligible = || self.eligible.iter().copied();
+        let of_home = self.home.and_then(|home| {
+            let (rule, nodes) = lacking_home_guard(home, eligible(), port)?;
+            Some(self.finding(&home.node, Some(port), PortFindingKind::MissingHomeGuard { rule, nodes }))
+        });
+        let away = self.current.filter(|current| self.home.is_none_or(|home| home.node != current.name));
+        let of_current = away.and_then(|current| {
+            let (rule, nodes) = lacking(current, eligible(), port)?;
+            Some(self.finding(&current.name, Some(port), PortFindingKind::MissingGuard { rule, nodes }))
+        });
+        of_home.into_iter().chain(of_current).collect()
+    }
+
+    /// The nodes that do not serve a port although others do.
+    fn unserved(&self, entry: EntryPoint, port: PublishedPort) -> Vec<PortFinding> {
         let mut findings = Vec::new();
-        for guarding in [self.current, self.home].into_iter().flatten() {
-            if let Some((rule, nodes)) = lacking(guarding, self.current.into_iter(), port) {
-                findings.push(self.finding(guarding, Some(port), PortFindingKind::LostGuard { rule, nodes }));
-            }
-            if let Some((rule, nodes)) = lacking(guarding, self.eligible.iter().copied(), port) {
-                findings.push(self.finding(guarding, Some(port), PortFindingKind::MissingGuard { rule, nodes }));
-            }
+        if let Some(home) = self.home.filter(|_| entry == EntryPoint::Proxy)
+            && let Some((rule, nodes)) = lacking_home_guard(home, self.nodes.iter(), port)
+        {
+            findings.push(self.finding(&home.node, Some(port), PortFindingKind::UnguardedProxies { rule, nodes }));
         }
         let Some(current) = self.current else { return findings };
         let unserved = match entry {
-            EntryPoint::PodsNode => None,
+            EntryPoint::PodsNode | EntryPoint::HostPort => None,
             EntryPoint::AnyNode => {
                 RelayObstacle::from_firewall(current.firewall, port).map(|obstacle| match obstacle {
                     RelayObstacle::ArrivalRule(rule) => PortFindingKind::ArrivalRule { rule: rule.to_owned() },
@@ -175,12 +227,12 @@ impl<'a> PodPlacement<'a> {
                 .map(|(rule, nodes)| PortFindingKind::UnguardedProxies { rule, nodes }),
         };
         let is_served_elsewhere = entry == EntryPoint::AnyNode && unserved.is_none();
-        findings.extend(unserved.map(|kind| self.finding(current, Some(port), kind)));
+        findings.extend(unserved.map(|kind| self.finding(&current.name, Some(port), kind)));
         for node in self.nodes.iter().filter(|_| is_served_elsewhere) {
             let Some(guard) = bypassed_entry_guard(node.firewall, current.firewall, port) else { continue };
             let kind =
                 PortFindingKind::GuardedEntry { rule: guard.description().to_owned(), entry: node.name.to_string() };
-            findings.push(self.finding(current, Some(port), kind));
+            findings.push(self.finding(&current.name, Some(port), kind));
         }
         findings
     }
@@ -188,7 +240,7 @@ impl<'a> PodPlacement<'a> {
     /// For the pod's node and its home, the first rule for outgoing connections that an eligible node lacks.
     fn outgoing_findings(&self) -> Vec<PortFinding> {
         let mut findings = Vec::new();
-        for guarding in [self.current, self.home].into_iter().flatten() {
+        for guarding in [self.current, self.preferred].into_iter().flatten() {
             for rule in &guarding.firewall.outgoing_rules {
                 let lacks_rule = |node: &&&NetworkNode<'_>| {
                     !node.firewall.outgoing_rules.iter().any(|other| other.fingerprint == rule.fingerprint)
@@ -196,7 +248,7 @@ impl<'a> PodPlacement<'a> {
                 let nodes = Vec::from_iter(self.eligible.iter().filter(lacks_rule).map(|node| node.name.to_string()));
                 if !nodes.is_empty() {
                     let kind = PortFindingKind::MissingOutgoingRule { rule: rule.description.clone(), nodes };
-                    findings.push(self.finding(guarding, None, kind));
+                    findings.push(self.finding(&guarding.name, None, kind));
                     break;
                 }
             }
@@ -204,13 +256,13 @@ impl<'a> PodPlacement<'a> {
         findings
     }
 
-    fn finding(&self, node: &NetworkNode<'_>, port: Option<PublishedPort>, kind: PortFindingKind) -> PortFinding {
+    fn finding(&self, node: &str, port: Option<PublishedPort>, kind: PortFindingKind) -> PortFinding {
         let metadata = &self.pod["metadata"];
         PortFinding {
             namespace: text(&metadata["namespace"]).to_owned(),
             workload: text(&metadata["labels"][WORKLOAD_LABEL]).to_owned(),
             port: port.map(|port| port.published),
-            node: node.name.to_string(),
+            node: node.to_owned(),
             kind,
         }
     }
@@ -227,6 +279,18 @@ fn lacking<'a>(
         others.filter(|other| !guard.is_covered_by(PortGuard::from_ruleset(&other.firewall.ruleset, port).as_ref()));
     let names: Vec<String> = lacking.map(|node| node.name.to_string()).collect();
     (!names.is_empty()).then(|| (guard.description().to_owned(), names))
+}
+
+/// The rule that guards a port on a project's home, and the names of the nodes that lack the guard, if there are any.
+fn lacking_home_guard<'a>(
+    home: &GuardedHome,
+    nodes: impl Iterator<Item = &'a NetworkNode<'a>>,
+    port: PublishedPort,
+) -> Option<(String, Vec<String>)> {
+    let rule = PortGuard::from_ruleset(&home.ruleset, port)?.description();
+    let lacking = nodes.filter(|node| home.guard_missing_on(&node.name, node.firewall, port).is_some());
+    let names: Vec<String> = lacking.map(|node| node.name.to_string()).collect();
+    (!names.is_empty()).then(|| (rule.to_owned(), names))
 }
 
 /// Whether a claim's data is in a directory of one node.

@@ -122,6 +122,8 @@ pub struct EndpointIndex {
     obstacles: BTreeMap<Arc<str>, ReachabilityObstacle>,
     /// The nodes whose guard of the Ingress proxy's ports this node lacks, by name.
     guarded_nodes: BTreeSet<Arc<str>>,
+    /// The namespaces of the projects whose home has such a guard.
+    guarded_projects: BTreeSet<Arc<str>>,
     changed: ChangedParts,
 }
 
@@ -335,16 +337,24 @@ impl EndpointIndex {
         self.obstacles.get(endpoint.node.as_ref()?).copied()
     }
 
-    /// Whether this node's Ingress proxy must not lead to an endpoint of a Service. The firewall of a Compose pod's node guards the pod's
-    /// Ingress as it would guard a published port, and the proxy hides the client from that firewall.
+    /// Whether this node's Ingress proxy must not lead to an endpoint of a Service. The firewalls of a Compose pod's node and of its
+    /// project's home guard the pod's Ingress as they would guard a published port, and the proxy hides the client from them.
     pub fn is_barred_from_proxy(&self, service: &NameIn, endpoint: &ServiceEndpoint) -> bool {
-        endpoint.node.as_ref().is_some_and(|node| self.guarded_nodes.contains(node))
-            && self.spec(service).is_some_and(|spec| spec.is_of_project)
+        let is_guarded = self.guarded_projects.contains(&service.0)
+            || endpoint.node.as_ref().is_some_and(|node| self.guarded_nodes.contains(node));
+        is_guarded && self.spec(service).is_some_and(|spec| spec.is_of_project)
     }
 
-    /// Notes the nodes whose guard of the proxy's ports this node lacks.
-    pub fn set_guarded_nodes(&mut self, names: BTreeSet<Arc<str>>) {
-        self.guarded_nodes = names;
+    /// Notes the nodes, and the namespaces of the projects, whose guard of the proxy's ports this node lacks.
+    pub fn set_proxy_guards(&mut self, nodes: BTreeSet<Arc<str>>, projects: BTreeSet<Arc<str>>) {
+        (self.guarded_nodes, self.guarded_projects) = (nodes, projects);
+    }
+
+    /// Whether a Service that is annotated as public selects a pod.
+    pub fn has_public_service(&self, (namespace, pod): &NameIn) -> bool {
+        let from_namespace = self.services.range((namespace.clone(), "".into())..);
+        let mut in_namespace = from_namespace.take_while(|((of, _), _)| of == namespace);
+        in_namespace.any(|(_, selected)| selected.spec.is_public == Some(true) && selected.pods.contains(pod))
     }
 
     /// Notes which nodes are hard to reach. `false`: they are the same as before.

@@ -125,10 +125,10 @@ impl<'a> PortGuard<'a> {
     }
 }
 
-/// Whether a node's Ingress proxy would lead clients around the rules of a pod's node, since it lacks their guard.
-pub fn is_bypassed_by_proxy(of_pod: &FirewallStatus, of_proxy: &FirewallStatus) -> bool {
+/// Whether a node's Ingress proxy would lead clients around the rules of a pod's node or home, since it lacks their guard.
+pub fn is_bypassed_by_proxy(rules: &FirewallRuleset, of_proxy: &FirewallStatus) -> bool {
     PROXY_PORTS.map(PublishedPort::from_proxy).into_iter().any(|port| {
-        let guard = PortGuard::from_ruleset(&of_pod.ruleset, port);
+        let guard = PortGuard::from_ruleset(rules, port);
         guard.is_some_and(|guard| !guard.is_covered_by(PortGuard::from_ruleset(&of_proxy.ruleset, port).as_ref()))
     })
 }

@@ -15,6 +15,7 @@ pub mod endpoint_checks;
 pub mod endpoints;
 pub mod exposure;
 pub mod guard;
+pub mod home_guard;
 pub mod ingress;
 pub mod links;
 pub mod losses;

@@ -482,6 +482,9 @@ pub struct RelayRole {
     pub peers: BTreeMap<Ipv4Net, BTreeSet<Ipv4Addr>>,
     /// The pods that only their own node serves at a Service's port (rules 3, 4 and 7 of [`crate::relay`]).
     pub unrelayed: BTreeSet<(Ipv4Addr, PortProtocol, u16)>,
+    /// The pods that no node serves to clients at a Service's port, since their node lacks a [guard](crate::home_guard).
+    #[serde(default)]
+    pub closed: BTreeSet<(Ipv4Addr, PortProtocol, u16)>,
 }
 
 #[cfg(test)]

@@ -15,7 +15,8 @@ use super::address::API_SERVICE;
 use super::arp::ArpState;
 use super::endpoints::{EndpointIndex, NameIn};
 use super::exposure::{Exposure, RESERVED_PORTS};
-use super::guard::FirewallStatus;
+use super::guard::{FirewallRuleset, FirewallStatus};
+use super::home_guard::GuardedHomes;
 use super::plan::{
     self, EndpointScope, ExternalAccess, HostPort, NetworkPlan, PEER_ENDPOINTS_LIMIT, PEERS_LIMIT, PeerNode,
     PortProtocol, PublicKey, QualifiedName, ServiceBackend, TunnelEndpoint,
@@ -26,6 +27,7 @@ use super::subnet::{ClusterRange, SubnetOwners, address_of_node};
 use crate::plan::RelayRole;
 
 mod addresses;
+mod closed_ports;
 mod handover;
 mod terminating;
 
@@ -58,6 +60,8 @@ pub struct HostCapabilities {
     pub range: Option<Ipv4Net>,
     /// The firewall that the host's owner runs.
     pub firewall: Arc<FirewallStatus>,
+    /// The owner's rules, as last read while skein's own were in place. Without those, a generic firewall seems to guard every port.
+    pub confirmed_rules: Option<Arc<FirewallRuleset>>,
 }
 
 /// What the daemon has seen come of the plan.
@@ -138,6 +142,8 @@ pub struct PlanInputs<'a> {
     pub subnets: &'a SubnetOwners,
     /// The members' status reports.
     pub members: &'a BTreeMap<NodeId, NodeStatus>,
+    /// The projects' homes that have firewall rules.
+    pub homes: &'a GuardedHomes,
     /// The pods here.
     pub pods: Vec<AttachedPod>,
     /// The Services' endpoints.
@@ -265,7 +271,7 @@ impl NetworkPlanner {
                 ..ExternalAccess::default()
             },
             services,
-            host_ports,
+            host_ports: from.pods.iter().flat_map(|pod| closed_ports::open_host_ports(pod, from)).collect(),
             policies,
         };
         Some((plan, rejected))
@@ -276,7 +282,9 @@ impl NetworkPlanner {
         let services = self.services.iter().filter(|(name, _)| is_relayed(name)).map(|(_, service)| service);
         let peers = from.members.iter().filter(|(id, _)| *id != from.local_id);
         let peers = peers.filter_map(|(id, status)| Some((from.subnets.get(id)?, status.firewall.as_deref()?)));
-        RelayRole::plan(services, &from.host.firewall, &peers.collect())
+        let peers = peers.collect();
+        let closed = closed_ports::of_services(&self.services, &peers, from);
+        RelayRole { closed, ..RelayRole::plan(services, &from.host.firewall, &peers) }
     }
 
     fn services_that_say(&self, is_public: bool, endpoints: &EndpointIndex) -> Vec<QualifiedName> {

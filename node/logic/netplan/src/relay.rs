@@ -92,7 +92,12 @@ impl RelayRole {
 
     /// Whether connections to a port may be relayed to an endpoint.
     pub fn allows(&self, port: &ServicePort, endpoint: &ServiceBackend) -> bool {
-        !self.unrelayed.contains(&(endpoint.address, port.protocol, port.port))
+        !self.unrelayed.contains(&(endpoint.address, port.protocol, port.port)) && !self.is_closed(port, endpoint)
+    }
+
+    /// Whether clients must not reach an endpoint at a port, even through the endpoint's own node.
+    pub fn is_closed(&self, port: &ServicePort, endpoint: &ServiceBackend) -> bool {
+        self.closed.contains(&(endpoint.address, port.protocol, port.port))
     }
 }
 
@@ -128,7 +133,7 @@ pub fn bypassed_entry_guard<'a>(
 }
 
 /// The entry of the subnet that has an address. Nodes' subnets do not overlap.
-fn containing<T>(by_subnet: &BTreeMap<Ipv4Net, T>, address: Ipv4Addr) -> Option<&T> {
+pub(crate) fn containing<T>(by_subnet: &BTreeMap<Ipv4Net, T>, address: Ipv4Addr) -> Option<&T> {
     let (subnet, value) = by_subnet.range(..=Ipv4Net::from(address)).next_back()?;
     subnet.contains(&address).then_some(value)
 }

@@ -136,6 +136,11 @@ impl ServiceSpec {
         self.is_of_project && self.is_on_nodes() && self.external == EndpointScope::Cluster
     }
 
+    /// Whether its ports are closed where the [guard of its project's home](crate::home_guard) is missing.
+    pub fn needs_home_guard(&self) -> bool {
+        self.is_of_project && self.is_on_nodes() && self.is_public != Some(true)
+    }
+
     /// Reads a Service.
     pub fn from_service(service: &Value) -> Self {
         let spec = &service["spec"];

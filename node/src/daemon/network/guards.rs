@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use skein_net::is_container_bridge;
-use skein_netplan::guard::FirewallStatus;
+use skein_netplan::guard::{FirewallRuleset, FirewallStatus};
 use skein_network::owner_rules::{HostNetwork, OwnerRules};
 use tracing::{debug, warn};
 
@@ -20,11 +20,29 @@ pub(super) struct PortGuards {
     status: Arc<FirewallStatus>,
     /// See [`OwnerRules::docker_user_ports`].
     docker_user_ports: BTreeSet<u16>,
+    /// See [`HostCapabilities::confirmed_rules`](skein_netplan::planner::HostCapabilities::confirmed_rules).
+    confirmed_rules: Option<Arc<FirewallRuleset>>,
+    /// Whether the owner's rules were read since skein's own were last checked.
+    is_unconfirmed: bool,
 }
 
 impl PortGuards {
     pub(super) fn status(&self) -> Arc<FirewallStatus> {
         Arc::clone(&self.status)
+    }
+
+    pub(super) fn confirmed_rules(&self) -> Option<Arc<FirewallRuleset>> {
+        self.confirmed_rules.clone()
+    }
+
+    /// Notes the result of a check of skein's own rules. Returns whether the confirmed rules have changed.
+    pub(super) fn confirm(&mut self, was_intact: bool) -> bool {
+        let is_confirmed = std::mem::take(&mut self.is_unconfirmed) && was_intact;
+        let has_changed = is_confirmed && self.confirmed_rules.as_deref() != Some(&self.status.ruleset);
+        if has_changed {
+            self.confirmed_rules = Some(Arc::new(self.status.ruleset.clone()));
+        }
+        has_changed
     }
 
     /// The ports among `proxy_ports` that `DOCKER-USER` must guard.
@@ -36,7 +54,7 @@ impl PortGuards {
     pub(super) async fn read(&mut self, pods: Option<Ipv4Net>) -> bool {
         let (host, addresses) = host_network(pods);
         let rules = OwnerRules::read(&host).await;
-        self.docker_user_ports = rules.docker_user_ports;
+        (self.docker_user_ports, self.is_unconfirmed) = (rules.docker_user_ports, true);
         self.update(FirewallStatus { addresses, relay_error: self.status.relay_error.clone(), ..rules.status })
     }
 
@@ -81,4 +99,19 @@ fn host_network(pods: Option<Ipv4Net>) -> (HostNetwork, BTreeSet<Ipv4Addr>) {
         host.interfaces.extend(interface.interface_name.split(':').next().map(str::to_owned));
     }
     (host, addresses.into_iter().take(MAX_ADDRESSES).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_that_were_read_while_ours_were_missing_are_not_confirmed() {
+        let mut guards = PortGuards { is_unconfirmed: true, ..PortGuards::default() };
+        assert!(!guards.confirm(false));
+        assert!(!guards.confirm(true), "they were read before ours were restored");
+        assert_eq!(guards.confirmed_rules(), None);
+        guards.is_unconfirmed = true;
+        assert!(guards.confirm(true) && guards.confirmed_rules().is_some());
+    }
 }

@@ -55,6 +55,21 @@ fn dockers_and_our_rules_are_no_guard() {
 }
 
 #[test]
+fn the_defaults_of_ufw_guard_no_published_port() {
+    let rules = "\
+:ufw-before-forward - [0:0]
+:ufw-before-input - [0:0]
+-A FORWARD -j ufw-before-forward
+-A INPUT -j ufw-before-input
+-A INPUT -j DROP
+-A ufw-before-forward -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+-A ufw-before-forward -p icmp -m icmp --icmp-type 8 -j ACCEPT
+-A ufw-before-input -m conntrack --ctstate INVALID -j DROP
+-A ufw-before-input -p tcp -m tcp --dport 22 -j ACCEPT";
+    assert_eq!(with_iptables(rules).status.ruleset, FirewallRuleset::default());
+}
+
+#[test]
 fn rules_for_outgoing_connections_are_reported_apart() {
     for (rule, is_outgoing) in [
         ("-A DOCKER-USER -d 169.254.169.254/32 -j DROP", true),

@@ -71,9 +71,8 @@ pub(super) fn add(table: &mut NftTable, plan: &NetworkPlan) {
     let relay = super::relay::without_far_lan_addresses(plan);
     for service in &plan.services {
         let local = plan.outside.address_of(&service.name);
-        let relay = Some(&relay).filter(|relay| relay.services.contains(&service.name));
         for port in &service.ports {
-            PortChains::new(plan.node.cluster, service, port).add(table, local, relay);
+            PortChains::new(plan.node.cluster, service, port).add(table, local, &relay);
         }
     }
     add_confined(table, plan);
@@ -158,8 +157,8 @@ impl<'a> PortChains<'a> {
         }
     }
 
-    /// `local` is the Service's address on the LAN. `relay` is set if its clients keep their addresses.
-    fn add(&self, table: &mut NftTable, local: Option<Ipv4Addr>, relay: Option<&RelayRole>) {
+    /// `local` is the Service's address on the LAN.
+    fn add(&self, table: &mut NftTable, local: Option<Ipv4Addr>, relay: &RelayRole) {
         let Self { service, port, key, .. } = self;
         if port.port == 0 {
             self.add_inner(table, WHOLE, &format!("{}", port.protocol));
@@ -238,18 +237,22 @@ impl<'a> PortChains<'a> {
     }
 
     /// Adds the rules for external traffic to an address or port of this host.
-    fn add_outer(&self, table: &mut NftTable, relay: Option<&RelayRole>) {
+    fn add_outer(&self, table: &mut NftTable, relay: &RelayRole) {
         let Self { service, key, cluster, .. } = self;
         self.add_spread(table, "svc", &self.all);
         let onwards = format!("meta mark set meta mark | {OUTSIDE} goto svc-{key}");
-        let rules = match (service.external, relay) {
-            (EndpointScope::Cluster, None) => vec![onwards],
-            (EndpointScope::Cluster, Some(relay)) => self.add_relayed(table, relay, &onwards),
-            (EndpointScope::Local, _) => {
+        let rules = match service.external {
+            EndpointScope::Cluster if relay.services.contains(&service.name) => {
+                self.add_relayed(table, relay, &onwards)
+            }
+            EndpointScope::Cluster => vec![onwards],
+            EndpointScope::Local => {
                 // Pods and the host itself are not outside: they reach every endpoint, at whichever address they ask.
                 let mut rules =
                     vec![format!("ip saddr {cluster} goto svc-{key}"), format!("fib saddr type local {onwards}")];
-                if !self.here.is_empty() {
+                // The pods of one node meet the same firewall, so all of them are closed or none.
+                let is_closed = self.port.endpoints.iter().any(|end| end.here && relay.is_closed(self.port, end));
+                if !self.here.is_empty() && !is_closed {
                     self.add_spread(table, "here", &self.here);
                     rules.push(format!("goto here-{key}"));
                 }
@@ -267,7 +270,10 @@ impl<'a> PortChains<'a> {
         if !node_addresses.is_empty() {
             rules.push(format!("ip saddr {} {onwards}", set(node_addresses)));
         }
-        let served = self.port.endpoints.iter().filter(|endpoint| endpoint.here || relay.allows(self.port, endpoint));
+        let is_served = |end: &&ServiceBackend| {
+            if end.here { !relay.is_closed(self.port, end) } else { relay.allows(self.port, end) }
+        };
+        let served = self.port.endpoints.iter().filter(is_served);
         let served: BTreeSet<Ipv4Addr> = served.map(|endpoint| endpoint.address).collect();
         let relayed = |target: &DnatTarget| match relay.peer_of(target.address) {
             Some(_) => DnatTarget { address: alias_of(target.address), port: None },
@@ -355,4 +361,41 @@ fn numbered(values: impl IntoIterator<Item = String>) -> String {
     let all: Vec<String> =
         values.into_iter().enumerate().map(|(number, value)| format!("{number} : {value}")).collect();
     format!("{{ {} }}", all.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::plan::QualifiedName;
+
+    #[test]
+    fn no_client_is_led_to_a_closed_pod_on_this_node() {
+        let pod = Ipv4Addr::new(10, 64, 1, 2);
+        let endpoints = vec![ServiceBackend { address: pod, port: 80, here: true }];
+        let port = ServicePort { protocol: PortProtocol::Tcp, port: 8080, node_port: None, on_nodes: true, endpoints };
+        for (external, chain) in [(EndpointScope::Cluster, "goto client-"), (EndpointScope::Local, "goto here-")] {
+            let service = PlannedService {
+                name: QualifiedName::new("shop/web").unwrap(),
+                address: None,
+                fixed_address: None,
+                is_address_confined: false,
+                external_addresses: Vec::new(),
+                ports: vec![port.clone()],
+                internal: EndpointScope::Cluster,
+                external,
+                source_ranges: Vec::new(),
+                affinity: None,
+            };
+            let serves_clients = |closed| {
+                let relay = RelayRole { services: [service.name.clone()].into(), closed, ..RelayRole::default() };
+                let mut table = NftTable::default();
+                PortChains::new(Ipv4Net::default(), &service, &port).add_outer(&mut table, &relay);
+                table.chains["ext-shop/web/tcp-8080"].rules.iter().any(|rule| rule.contains(chain))
+            };
+            assert!(serves_clients(BTreeSet::new()));
+            assert!(!serves_clients([(pod, PortProtocol::Tcp, 8080)].into()));
+        }
+    }
 }

@@ -18,6 +18,7 @@ macro_rules! topology {
 mod allocation;
 mod far;
 mod faults;
+mod home_guards;
 mod ingresses;
 mod links;
 pub(super) mod outside;
@@ -50,6 +51,7 @@ use skein_netplan::custom_dns::{self, HomeNames};
 use skein_netplan::dns::ClusterZone;
 use skein_netplan::endpoints::{EndpointIndex, NameIn};
 use skein_netplan::exposure::Exposure;
+use skein_netplan::home_guard::{GuardedHomes, affects_homes};
 use skein_netplan::ingress::{CLASS_KIND, INGRESS_KIND};
 use skein_netplan::objects::{RANGE_KIND, range_of, subnet_edits, subnet_of_node, subnets};
 use skein_netplan::plan::{NetworkPlan, PlannedPolicy};
@@ -95,6 +97,9 @@ pub(crate) struct NetworkState {
     order: Vec<NameIn>,
     /// The network-related parts of members' status.
     members: BTreeMap<NodeId, NodeStatus>,
+    /// The projects' homes that have firewall rules, and whether that may have changed since the last plan.
+    homes: GuardedHomes,
+    are_homes_current: bool,
     mode: NetworkMode,
     plan: Option<Arc<NetworkPlan>>,
     /// The policies of the daemon's last run, which terminating pods keep.
@@ -186,6 +191,10 @@ impl Node {
                     if custom_dns::is_config_map(key) {
                         (self.network.is_home_stale, is_concerned) = (true, true);
                     }
+                    if affects_homes(key) {
+                        self.network.are_homes_current = false;
+                        self.request_plan(now);
+                    }
                 }
                 StoreChange::Members => is_concerned = true,
                 _ => {}
@@ -201,6 +210,7 @@ impl Node {
         let range = range_of(&self.store);
         let local = range.and_then(|range| self.local_subnet(now, &range));
         self.publish_network(now, local.as_ref());
+        self.record_firewall(now);
         let mode = match (range, local) {
             _ if self.network.host.is_none() => NetworkMode::Off,
             (None, _) => NetworkMode::Off,
@@ -322,6 +332,7 @@ impl Node {
             range: &range,
             subnets: &subnets,
             members: &self.network.members,
+            homes: &self.network.homes,
             pods: self.agent.attached().collect(),
             endpoints,
             policies,
@@ -348,6 +359,7 @@ impl Node {
             (self.network.names, self.network.unsent.1) = (Some(Arc::new(zone)), true);
         }
         if self.network.plan.as_deref() != Some(&plan) {
+            home_guards::log_closed_ports(self.network.plan.as_deref(), &plan);
             (self.network.plan, self.network.unsent.0) = (Some(Arc::new(plan)), true);
         }
         let news: Vec<PortRejection> = rejected.difference(&self.network.rejected).cloned().collect();

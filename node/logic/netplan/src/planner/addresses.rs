@@ -58,9 +58,11 @@ pub(super) fn plan(
         // Without any pod the address stays where it is, and rejects.
         let reaches_pod = |port: &ServicePort| {
             let is_reached = |end: &ServiceBackend| {
-                end.here || (service.external == EndpointScope::Cluster && relay.allows(port, end))
+                (end.here && !relay.is_closed(port, end))
+                    || (service.external == EndpointScope::Cluster && relay.allows(port, end))
             };
-            port.endpoints.is_empty() || port.endpoints.iter().any(is_reached)
+            // A port that is closed on every node must not take the address from the project's other ports.
+            port.endpoints.iter().all(|end| relay.is_closed(port, end)) || port.endpoints.iter().any(is_reached)
         };
         virtual_ip.can_serve &= service.ports.iter().all(reaches_pod);
         if service.external == EndpointScope::Local {

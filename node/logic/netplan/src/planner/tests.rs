@@ -3,6 +3,9 @@
 use serde_json::{Value, json};
 
 use super::super::endpoints::PodFacts;
+use super::super::guard::tests::{rule, ruleset};
+use super::super::guard::{FirewallRule, PortMatch, RuleCondition, RuleVerdict};
+use super::super::home_guard::GuardedHome;
 use super::super::virtual_ip::VirtualIpSettings;
 use super::*;
 use skein_model::status::NetworkStatus;
@@ -18,7 +21,7 @@ fn name(of: &str) -> NameIn {
 fn member(n: u8) -> NodeStatus {
     let network = NetworkStatus { key: Some(PublicKey::from([n; 32])), port: 7311, ..NetworkStatus::default() };
     let peer_addresses = vec![format!("10.0.2.{n}:7500"), format!("192.168.1.{n}:7500"), format!("192.168.1.{n}:7600")];
-    NodeStatus { peer_addresses, network, ..NodeStatus::default() }
+    NodeStatus { peer_addresses, network, firewall: Some(Arc::default()), ..NodeStatus::default() }
 }
 
 /// It has a port on which the host listens at localhost too.
@@ -33,7 +36,7 @@ fn older_pod() -> AttachedPod {
         host_ports: vec![port],
         search: Vec::new(),
         upstreams: Vec::new(),
-        has_docker_dns: false,
+        has_docker_dns: true,
         lan_links: Vec::new(),
     }
 }
@@ -61,6 +64,18 @@ fn planned_with_terminating(
     observed: &ObservedNetwork,
     terminating: &[u8],
 ) -> (NetworkPlan, BTreeSet<PortRejection>) {
+    planned_with_homes(services, in_use, settings, observed, terminating, &GuardedHomes::new())
+}
+
+/// A Service's spec may also have the Service's `metadata`.
+fn planned_with_homes(
+    services: &[(&str, Value)],
+    in_use: &[u16],
+    settings: Option<Value>,
+    observed: &ObservedNetwork,
+    terminating: &[u8],
+    homes: &GuardedHomes,
+) -> (NetworkPlan, BTreeSet<PortRejection>) {
     let mut endpoints = EndpointIndex::default();
     for n in 1..=2 {
         let mut pod = json!({
@@ -72,7 +87,7 @@ fn planned_with_terminating(
     }
     let mut order = Vec::new();
     for (local, spec) in services {
-        let mut service = json!({ "spec": spec });
+        let mut service = json!({"metadata": spec["metadata"], "spec": spec});
         service["spec"]["selector"] = json!({"app": "web"});
         endpoints.service(&name(local), Some(ServiceSpec::from_service(&service)));
         order.push(name(local));
@@ -92,6 +107,7 @@ fn planned_with_terminating(
         inner_listeners: [53, 631].map(|port| (Ipv4Addr::LOCALHOST, PortProtocol::Tcp, port)).into(),
         range: None,
         firewall: Arc::default(),
+        confirmed_rules: None,
     };
     let balancers: Vec<_> = order.iter().map(|name| (name.clone(), endpoints.spec(name).unwrap())).collect();
     let proxy_ports = settings.iter().map(|_| (PortProtocol::Tcp, 80)).collect();
@@ -103,6 +119,7 @@ fn planned_with_terminating(
         range: &range,
         subnets: &SubnetOwners::new(&range, [(id(1), subnet(1)), (id(2), subnet(2))]),
         members: &(1..=3).map(|n| (id(n), member(n))).collect(),
+        homes,
         pods: vec![older_pod()],
         endpoints: &endpoints,
         policies: &PolicyIndex::default(),
@@ -222,4 +239,38 @@ fn connections_of_a_terminating_pod_outlast_the_move_of_its_local_address() {
     for (policy, terminating) in [("Local", &[][..]), ("Local", &[1, 2]), ("Cluster", &[1])] {
         assert_eq!(handover(policy, terminating), plan::AddressHandover::None);
     }
+}
+
+/// Plans a Service with the ports 8080 and 8081. Only `home` has a rule, which guards the ports 631 and 8080.
+fn planned_with_guard(home: &str, metadata: &Value, policy: &str) -> NetworkPlan {
+    let ports = vec![PortMatch::Published(vec![631..=631, 8080..=8080])];
+    let guard = FirewallRule { ports, ..rule(1, RuleCondition::Client, RuleVerdict::Drop) };
+    let homes = [("shop".into(), GuardedHome { node: home.into(), ruleset: Arc::new(ruleset(vec![vec![guard]])) })];
+    let ports = json!([{"port": 8080}, {"port": 8081}]);
+    let spec = json!({"metadata": metadata, "type": "LoadBalancer", "externalTrafficPolicy": policy, "ports": ports});
+    let settings = Some(json!({"range": "192.168.1.240"}));
+    planned_with_homes(&[("web", spec)], &[], settings, &ObservedNetwork::default(), &[], &homes.into()).0
+}
+
+#[test]
+fn a_guarded_port_is_closed_for_the_pods_whose_node_lacks_the_homes_guard() {
+    let closed = |home: &str, metadata: &Value, policy: &str| -> Vec<(u8, u16)> {
+        let plan = planned_with_guard(home, metadata, policy);
+        assert!(plan.outside.addresses.iter().all(|address| address.can_serve) || policy == "Local");
+        plan.outside.relay.closed.iter().map(|(pod, _, port)| (pod.octets()[2], *port)).collect()
+    };
+    let mut metadata = json!({"labels": {"compose.skein.dev/project": "shop"}});
+    for policy in ["Cluster", "Local"] {
+        assert_eq!(closed("n1", &metadata, policy), [(2, 8080)]);
+        assert_eq!(closed("removed", &metadata, policy), [(1, 8080), (2, 8080)]);
+    }
+    assert_eq!(closed("removed", &json!({}), "Cluster"), [], "it is no Compose service");
+    metadata["annotations"] = json!({"skein.dev/public": "true"});
+    assert_eq!(closed("removed", &metadata, "Cluster"), []);
+}
+
+#[test]
+fn a_guarded_host_port_is_open_only_at_home() {
+    let count = |home| planned_with_guard(home, &json!({}), "Cluster").host_ports.len();
+    assert_eq!(["n1", "n2"].map(count), [1, 0]);
 }

@@ -89,7 +89,7 @@ impl NetworkState {
         members.filter_map(|(id, status)| Some((id, status.firewall.as_deref()?)))
     }
 
-    /// Keeps this node's Ingress proxy from leading around other nodes' firewalls.
+    /// Reads the projects' homes, and keeps this node's Ingress proxy from leading around other nodes' firewalls.
     pub(super) fn note_guarded_nodes(
         &mut self,
         local_id: NodeId,
@@ -97,11 +97,16 @@ impl NetworkState {
         projection: &mut Projection,
         local: &FirewallStatus,
     ) {
-        let guarded =
-            self.firewalls(store).filter(|(id, firewall)| **id != local_id && is_bypassed_by_proxy(firewall, local));
+        self.refresh_homes(store);
+        let guarded = self
+            .firewalls(store)
+            .filter(|(id, firewall)| **id != local_id && is_bypassed_by_proxy(&firewall.ruleset, local));
         let names = guarded.map(|(id, _)| projection.node_name(id)).collect();
+        let local_name = projection.node_name(&local_id);
+        let homes =
+            self.homes.iter().filter(|(_, home)| home.node != local_name && is_bypassed_by_proxy(&home.ruleset, local));
         if let Some(seen) = projection.network_mut() {
-            seen.endpoints.set_guarded_nodes(names);
+            seen.endpoints.set_proxy_guards(names, homes.map(|(namespace, _)| namespace.clone()).collect());
         }
     }
 

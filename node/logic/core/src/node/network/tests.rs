@@ -13,7 +13,7 @@ use super::*;
 use crate::node::fixture::{TOKEN, TestNode as Fixture, keys, now};
 use crate::node::{Effect, Input};
 
-fn node(networks: &[&str]) -> Box<HostCapabilities> {
+pub(super) fn node(networks: &[&str]) -> Box<HostCapabilities> {
     Box::new(HostCapabilities {
         key: [7; 32].into(),
         port: 7311,
@@ -25,6 +25,7 @@ fn node(networks: &[&str]) -> Box<HostCapabilities> {
         inner_listeners: BTreeSet::new(),
         range: None,
         firewall: std::sync::Arc::default(),
+        confirmed_rules: None,
     })
 }
 
@@ -47,7 +48,7 @@ fn plan(fixture: &mut Fixture) -> Option<Arc<NetworkPlan>> {
 }
 
 /// A founder whose machine has a pod network and a LAN in the way of the first range, and so many members that it never meets.
-fn founder(members: u16) -> Fixture {
+pub(super) fn founder(members: u16) -> Fixture {
     let mut fixture = Fixture::founder(9, "member");
     (1..=members).for_each(|n| drop(fixture.respond(n, &format!("n{n}"), TOKEN).unwrap()));
     fixture.node.handle(now(0), Input::Network(Ok(node(&["10.170.0.0/16"]))));
