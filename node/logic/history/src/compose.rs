@@ -122,8 +122,9 @@ pub(crate) fn is_reference(leaf: &str) -> bool {
 }
 
 /// `a, b and c`.
-pub(crate) fn listed(names: &[String]) -> String {
-    match names {
+pub(crate) fn listed<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+    let names = Vec::from_iter(names.into_iter().map(|name| name.as_ref().to_owned()));
+    match names.as_slice() {
         [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
         _ => names.concat(),
     }

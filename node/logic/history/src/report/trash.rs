@@ -133,7 +133,7 @@ impl TrashedProject {
 
 fn counted(noun: &str, names: BTreeSet<String>) -> Option<String> {
     let plural = if names.len() > 1 { "s" } else { "" };
-    (!names.is_empty()).then(|| format!("{noun}{plural} {}", listed(&Vec::from_iter(names))))
+    (!names.is_empty()).then(|| format!("{noun}{plural} {}", listed(names)))
 }
 
 /// What one operation has done to one Compose project.

@@ -336,7 +336,7 @@ fn the_plan_names_the_services_that_were_only_paused() {
     let taken_ms = ClaimSnapshot::from_claim(node.state(DATA))[0].taken_ms;
     assert!(notes(&node)[0].starts_with("db returns as after a power failure"), "an older node records nothing");
     node.note(DATA, PausedWriters::default().record(taken_ms, ["cache".into(), "db".into()].into()));
-    assert!(notes(&node)[0].starts_with("cache, db return as after a power failure"));
+    assert!(notes(&node)[0].starts_with("cache and db return as after a power failure"));
     node.note(DATA, PausedWriters::default().record(taken_ms, BTreeSet::new()));
     assert_eq!(notes(&node), [""; 0]);
 }

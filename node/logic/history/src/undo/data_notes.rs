@@ -22,7 +22,7 @@ use skein_values::user::USER_LABEL;
 
 use super::updates::UpdatedWorkload;
 use super::{DataSource, UndoPlan};
-use crate::compose::is_of_compose;
+use crate::compose::{is_of_compose, listed};
 use crate::kinds::NAMESPACE;
 use crate::paused_writers::{self, BEFORE_SNAPSHOT_ANNOTATION, PausedWriters, STOP};
 use crate::report::{UndoAction, VisibilityCheck};
@@ -72,10 +72,6 @@ impl<'a> ServiceTemplate<'a> {
 
 fn keys(map: &Value) -> impl Iterator<Item = &str> {
     map.as_object().into_iter().flat_map(|map| map.keys()).map(String::as_str)
-}
-
-fn listed<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
-    Vec::from_iter(names.into_iter().map(|name| name.as_ref().to_owned())).join(", ")
 }
 
 /// What another project has to do with a rollback.

@@ -81,7 +81,7 @@ impl<'a> UndoPlanner<'a> {
             if !services.is_empty() {
                 self.plan.warnings.push(format!(
                     "the stored Compose file of {project} {fate}, so it may no longer match {}; check it before the next deploy",
-                    listed(&Vec::from_iter(services))
+                    listed(services)
                 ));
             }
         }
