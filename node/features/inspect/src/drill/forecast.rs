@@ -305,9 +305,9 @@ fn predict_drain(simulator: control::LossSimulator, node_name: &str) -> Result<L
     let others = BTreeSet::from_iter(nodes().filter(|node| node.id != drained && !node.lost).map(|node| node.id));
     let is_last = !nodes().any(|node| others.contains(&node.id) && !node.observes && !node.unschedulable);
     // A claimant has the majority by itself.
-    let (simulator, lost) = (simulator.with_claimants(others), BTreeSet::from([drained]));
+    let (simulator, lost) = (simulator.with_claimants(others).with_eviction(), BTreeSet::from([drained]));
     let mut loss = simulator.without(&lost);
-    // A drain evicts no pod of a DaemonSet, and a volume has no pods.
+    // A volume has no pods, and a DaemonSet is listed only for what it depends on or for a lack of majority.
     loss.stops.retain(|stop| stop.pods > 0 && stop.key.kind().as_str() != DAEMON_SET_KIND);
     for stop in loss.stops.iter_mut().filter(|stop| is_last && !is_caused_by_drain(&stop.cause)) {
         stop.cause = StopCause::Pinned;

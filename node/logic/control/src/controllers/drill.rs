@@ -67,6 +67,8 @@ pub struct LossSimulator {
     /// The workloads with a running pod on each node, by their places in the view.
     workloads_on: BTreeMap<NodeId, BTreeSet<usize>>,
     dependents: WorkloadDependents,
+    /// Whether the pods are evicted, as by a drain, rather than lost with their node.
+    is_eviction: bool,
 }
 
 /// What a loss would do.
@@ -120,6 +122,7 @@ impl LossSimulator {
             strict: BTreeSet::new(),
             workloads_on,
             dependents,
+            is_eviction: false,
         }
     }
 
@@ -133,6 +136,12 @@ impl LossSimulator {
     #[must_use]
     pub fn with_claimants(self, claimants: BTreeSet<NodeId>) -> Self {
         LossSimulator { claimants, ..self }
+    }
+
+    /// Has the pods evicted. Their successors are then scheduled whatever their partition policies and tolerations say.
+    #[must_use]
+    pub fn with_eviction(self) -> Self {
+        LossSimulator { is_eviction: true, ..self }
     }
 
     /// The cluster as it is.
@@ -173,7 +182,11 @@ impl LossSimulator {
         let (mut builder, mut stopped) = (PlanBuilder::new(&after), StoppedPods::new());
         let affected = || places.iter().map(|place| &*after.workloads[*place]);
         for workload in affected() {
-            replace_pods(before, &mut builder, workload, &mut stopped);
+            if self.is_eviction {
+                evict_pods(before, &mut builder, workload, &mut stopped);
+            } else {
+                replace_pods(before, &mut builder, workload, &mut stopped);
+            }
         }
         let mut moved = self.schedule(builder, &mut stopped);
         affected().for_each(|workload| keep_order(workload, &mut moved, &mut stopped));
@@ -336,6 +349,26 @@ fn replace_pods<'v>(
     }
     let slots = pods.iter().map(|(set, slot, _)| (*set, *slot));
     refill::slots(builder, &workload.key, policy, workload.spec.data_nodes(), slots, false);
+}
+
+/// Counts a workload's evicted pods as stopped, and requests their successors. No pod of a DaemonSet is evicted.
+fn evict_pods<'v>(
+    before: &ClusterView,
+    builder: &mut PlanBuilder<'v>,
+    workload: &'v WorkloadView,
+    stopped: &mut StoppedPods,
+) {
+    if workload.kind.name == DAEMON_SET_KIND {
+        return;
+    }
+    let (view, is_held) = (builder.view, workload.spec.refill_policy() == PartitionPolicy::Hold);
+    for (set, slot, pod) in running(before, workload).into_iter().filter(|(_, _, pod)| view.is_lost(&pod.node)) {
+        // The scheduler replaces this cause, unless the pod gets no successor because its data is in a host path.
+        stopped.insert(slot.key.clone(), (pod.uid.clone(), StopCause::LocalData));
+        if !(is_held && set.spec.template.needs.keeps_data) {
+            refill::fill(builder, &workload.key, set, slot, false, workload.spec.data_nodes());
+        }
+    }
 }
 
 /// Why a pod under the policy `hold` stays on its lost node.

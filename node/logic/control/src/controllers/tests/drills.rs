@@ -81,6 +81,29 @@ fn a_pod_is_said_to_move_if_it_then_does_and_otherwise_the_cause_is_named() {
 }
 
 #[test]
+fn an_evicted_pod_is_scheduled_whatever_its_policy_and_tolerations() {
+    let held = |spec: Value| {
+        let metadata = json!({"annotations": {"skein.dev/partition": "hold"}});
+        deployment(1, "web:1", json!({"metadata": metadata, "spec": {"template": {"spec": spec}}}))
+    };
+    let pinned = json!({"kubernetes.io/hostname": "n2"});
+    let tolerations = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}]);
+    for (object, expected) in [
+        (held(json!({})), vec![]),
+        (held(json!({"nodeSelector": pinned})), vec![StopCause::Pinned]),
+        (with_pod(1, &json!({"tolerations": tolerations})), vec![]),
+        (with_pod(1, &json!({"tolerations": tolerations, "nodeSelector": pinned})), vec![StopCause::Pinned]),
+        (with_claim(1), vec![StopCause::LocalData]),
+    ] {
+        let mut world = on_last_node(DEPLOYMENT, &object);
+        let drained = BTreeSet::from([world.id(2)]);
+        let mut loss = drill(&mut world, LocalImages::new()).with_eviction().without(&drained);
+        loss.stops.retain(|stop| stop.pods > 0);
+        assert_eq!((loss.moves, causes(&loss)), (1 - expected.len(), expected), "{object}");
+    }
+}
+
+#[test]
 fn pods_that_go_on_elsewhere_are_counted() {
     let mut world = World::new(3);
     let container = json!({"name": "web", "image": "web:1", "ports": [{"containerPort": 80, "hostPort": 80}]});
