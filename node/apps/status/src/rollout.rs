@@ -298,6 +298,12 @@ mod tests {
         json!({"name": "app", "state": waiting, "lastState": {"terminated": {"exitCode": 3}}})
     }
 
+    fn pod_status(container: &Value) -> Value {
+        let conditions =
+            json!([{"type": "Ready", "status": if container["ready"] == true { "True" } else { "False" }}]);
+        json!({"phase": "Running", "conditions": conditions, "containerStatuses": [container]})
+    }
+
     /// A Deployment of one replica at revision 2, with a pod for each revision and container status.
     fn deployment(pods: &[(&str, Value)]) -> StatusInputs {
         let metadata = |revision: &str| json!({"generation": 2, "annotations": {REVISION_ANNOTATION: revision}});
@@ -309,10 +315,7 @@ mod tests {
         let mut objects = vec![object("Deployment", "web", "", web)];
         objects.extend(["1", "2"].map(|name| object("ReplicaSet", name, "web", json!({"metadata": metadata(name)}))));
         for (revision, container) in pods {
-            let conditions =
-                json!([{"type": "Ready", "status": if container["ready"] == true { "True" } else { "False" }}]);
-            let status = json!({"phase": "Running", "conditions": conditions, "containerStatuses": [container]});
-            objects.push(object("Pod", &format!("web-{revision}"), revision, json!({"status": status})));
+            objects.push(object("Pod", &format!("web-{revision}"), revision, json!({"status": pod_status(container)})));
         }
         StatusInputs { now_ms: NOW_MS, objects, ..StatusInputs::default() }
     }
@@ -346,6 +349,71 @@ mod tests {
         Arc::make_mut(&mut inputs.objects[0].1)["spec"]["paused"] = true.into();
         assert_eq!(judged(&inputs, WorkloadChange::Restart).0, RolloutPhase::Held);
         assert_eq!(judged(&inputs, WorkloadChange::Scale).1, "web is scaled to 1 pod.");
+    }
+
+    /// A StatefulSet or a DaemonSet of two pods at revision 2, with a pod for each revision and container status.
+    fn set(kind: &str, strategy: &Value, pods: &[(&str, Value)]) -> StatusInputs {
+        let updated = pods.iter().filter(|(revision, _)| *revision == "2").count();
+        let (replicas, status) = match kind {
+            "StatefulSet" => (json!(2), json!({"observedGeneration": 2, "updateRevision": "2"})),
+            _ => (
+                Value::Null,
+                json!({"observedGeneration": 2, "desiredNumberScheduled": 2, "updatedNumberScheduled": updated}),
+            ),
+        };
+        let template = json!({"spec": {"containers": [{"image": "web:2"}]}});
+        let spec = json!({"replicas": replicas, "updateStrategy": strategy, "template": template});
+        let labelled = |revision: &str| json!({"labels": {REVISION_LABEL: revision}});
+        let mut objects =
+            vec![object(kind, "web", "", json!({"metadata": {"generation": 2}, "spec": spec, "status": status}))];
+        for (name, number) in [("2", 2), ("1", 1)] {
+            objects.push(object(
+                "ControllerRevision",
+                name,
+                "web",
+                json!({"metadata": labelled(name), "revision": number}),
+            ));
+        }
+        for (index, (revision, container)) in pods.iter().enumerate() {
+            let pod = json!({"metadata": labelled(revision), "status": pod_status(container)});
+            objects.push(object("Pod", &format!("web-{index}"), "web", pod));
+        }
+        StatusInputs { now_ms: NOW_MS, objects, ..StatusInputs::default() }
+    }
+
+    fn judged_set(kind: &str, strategy: &Value, pods: &[(&str, Value)]) -> (RolloutPhase, String) {
+        let status = RolloutStatus::new(&set(kind, strategy, pods), kind, "web", WorkloadChange::Update);
+        status.map(|status| (status.phase, status.message)).expect("the workload exists")
+    }
+
+    #[test]
+    fn only_the_newest_pods_of_a_stateful_set_or_a_daemon_set_decide() {
+        for kind in ["StatefulSet", "DaemonSet"] {
+            let judged = |pods: &[(&str, Value)]| judged_set(kind, &Value::Null, pods);
+            let progress =
+                |ready: u8| (RolloutPhase::Progressing, format!("web is updating: {ready} of 2 new pods ready."));
+            assert_eq!(judged(&[("1", running_for(60)), ("1", running_for(60))]), progress(0), "{kind}");
+            assert_eq!(judged(&[("1", crashing()), ("2", running_for(6))]), progress(1), "{kind}");
+            assert_eq!(judged(&[("1", running_for(60)), ("2", crashing())]).0, RolloutPhase::Failed, "{kind}");
+            let done = (RolloutPhase::Complete, "web is updated, and runs web:2.".to_owned());
+            assert_eq!(judged(&[("2", running_for(6)), ("2", running_for(6))]), done, "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_strategy_that_leaves_pods_alone_holds_an_update_until_they_are_replaced() {
+        let on_delete = json!({"type": "OnDelete"});
+        for (kind, strategy, reason) in [
+            ("StatefulSet", &json!({"rollingUpdate": {"partition": 1}}), "has the partition 1"),
+            ("StatefulSet", &on_delete, "OnDelete"),
+            ("DaemonSet", &on_delete, "OnDelete"),
+        ] {
+            let (phase, message) = judged_set(kind, strategy, &[("1", running_for(60)), ("2", running_for(6))]);
+            assert_eq!(phase, RolloutPhase::Held, "{message}");
+            assert!(message.contains("has not reached 1 pod") && message.contains(reason), "{message}");
+            let replaced = judged_set(kind, strategy, &[("2", running_for(6)), ("2", running_for(6))]);
+            assert_eq!(replaced.0, RolloutPhase::Complete, "{kind}");
+        }
     }
 
     #[test]
