@@ -88,8 +88,7 @@ fn for_reader(inputs: &StatusInputs, mut issue: Issue) -> Issue {
 fn exposed(inputs: &StatusInputs) -> Vec<ExposedService<'_>> {
     let mut routes: BTreeMap<NamespacedName<'_>, Vec<(&str, &Value)>> = BTreeMap::new();
     for (object_ref, ingress) in inputs.for_kind("Ingress") {
-        let paths = elements(&ingress["spec"]["rules"]).flat_map(|rule| elements(&rule["http"]["paths"]));
-        for backend in paths.map(|path| &path["backend"]).chain([&ingress["spec"]["defaultBackend"]]) {
+        for backend in crate::ingresses::backends(ingress) {
             let service = (object_ref.namespace.as_str(), text(&backend["service"]["name"]));
             routes.entry(service).or_default().push((object_ref.name.as_str(), &backend["service"]["port"]));
         }

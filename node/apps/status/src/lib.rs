@@ -21,6 +21,7 @@ mod failed_releases;
 pub mod guards;
 pub mod health;
 mod held;
+mod ingresses;
 mod isolation;
 mod issue;
 mod issues;
@@ -72,6 +73,7 @@ pub use self::clones::RejectedClone;
 pub use self::credentials::ExpiringCredential;
 pub use self::disk_users::{DiskUser, DiskUserKind};
 pub use self::held::TerminatingObject;
+pub use self::ingresses::{BackendStatus, IngressStatus};
 pub use self::issue::{Issue, IssueKind};
 pub use self::links::{DuplicateAddress, explain_links};
 pub use self::merge::{ApplicationConflict, FieldConflict, MergedValue};
@@ -135,6 +137,10 @@ pub struct StatusInputs {
     pub failed_parts: BTreeMap<String, FailedPart>,
     /// The pods, workloads, claims, Services, webhooks and Ingresses that the user may list. Only Ingresses that skein serves count.
     pub objects: Vec<(ObjectRef, Arc<Value>)>,
+    /// The other Ingresses that the user may list.
+    pub foreign_ingresses: Vec<(ObjectRef, Arc<Value>)>,
+    /// The namespaces whose Services are not among `objects`, because the user may not see them or what they select.
+    pub hidden_service_namespaces: BTreeSet<String>,
     /// The applications in conflict.
     pub conflicts: Vec<ApplicationConflict>,
     /// Their fields with concurrent values.
@@ -258,6 +264,12 @@ pub struct NodeSummary {
     pub ready: bool,
     /// Whether it takes no new pods.
     pub cordoned: bool,
+    /// What the above amounts to. A node of 0.6 reports none.
+    #[serde(default)]
+    pub state: Option<HealthState>,
+    /// The `state` in a few words, such as `asleep`.
+    #[serde(default)]
+    pub word: String,
     /// Since when it is unreachable, in RFC 3339.
     pub since: Option<String>,
     /// Its API's address and port; empty if unknown.
@@ -363,6 +375,9 @@ pub struct ClusterStatus {
     /// Whether pods are ready behind each Service.
     #[serde(default)]
     pub services: Vec<ServiceStatus>,
+    /// Whether each Ingress's routes lead anywhere.
+    #[serde(default)]
+    pub ingresses: Vec<IngressStatus>,
     /// How old the last good backup is, and which volumes no backup covers; empty if there are no backups.
     pub backup: String,
     /// The first thing that would stop if one machine or site were lost, in a sentence. It is no issue.
@@ -430,13 +445,16 @@ impl ClusterStatus {
             1 => "1 thing needs a look.".to_owned(),
             many => format!("{many} things need a look."),
         };
+        let services = services::from_inputs(&inputs, &troubles);
+        let ingresses = ingresses::from_inputs(&inputs, &services, &troubles);
         troubles.truncate(MAX_ISSUES);
         inputs.merges.retain(|merge| troubles.iter().any(|issue| issue.id == merge.id));
         ClusterStatus {
             level,
             guarded_ports: guards::notes(&inputs),
             claims: claims::from_inputs(&inputs, &machines),
-            services: services::from_inputs(&inputs),
+            services,
+            ingresses,
             summary: summary(&inputs, &machines) + &issues::single_replica_note(&inputs),
             backup: inputs.backups.as_ref().map_or_else(String::new, |backups| backups.summary(inputs.now_ms)),
             node: inputs.node,

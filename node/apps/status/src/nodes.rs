@@ -7,7 +7,7 @@ use skein_values::json::text;
 use skein_values::time::{age, human_duration};
 
 use super::words::{condition, list, sentence};
-use super::{Issue, IssueKind, NodeSummary, Remedy, SecondDir, Severity, StatusInputs};
+use super::{HealthState, Issue, IssueKind, NodeSummary, Remedy, SecondDir, Severity, StatusInputs};
 use crate::issue::object_ref;
 
 /// What a machine has found not to work.
@@ -38,12 +38,14 @@ pub(super) fn from_inputs(inputs: &StatusInputs) -> Vec<NodeSummary> {
         let (name, ready) = (text(&node["metadata"]["name"]), condition(node, "Ready"));
         let observes = node["metadata"]["labels"]["node-role.kubernetes.io/observer"].is_string();
         let reachable = ready["status"] != "Unknown" || ready["reason"] == "NodeStatusNeverUpdated";
-        NodeSummary {
+        let summary = NodeSummary {
             name: name.to_owned(),
             role: if observes { "observer" } else { "member" }.to_owned(),
             reachable,
             ready: ready["status"] == "True",
             cordoned: node["spec"]["unschedulable"] == true && !observes,
+            state: None,
+            word: String::new(),
             since: ready["lastTransitionTime"].as_str().filter(|_| !reachable).map(str::to_owned),
             api: inputs.addresses.get(name).cloned().unwrap_or_default(),
             version: text(&node["status"]["nodeInfo"]["kubeletVersion"]).to_owned(),
@@ -51,9 +53,21 @@ pub(super) fn from_inputs(inputs: &StatusInputs) -> Vec<NodeSummary> {
             pods: pods.get(name).copied().unwrap_or(0),
             disk: inputs.checkups.get(name).and_then(|checkup| checkup.disk),
             place: inputs.sites.places.get(name).cloned().unwrap_or_default(),
-        }
+        };
+        let (state, word) = health(&summary);
+        NodeSummary { state: Some(state), word: word.to_owned(), ..summary }
     };
     inputs.nodes.iter().map(|node| machine(node)).collect()
+}
+
+fn health(node: &NodeSummary) -> (HealthState, &'static str) {
+    match node {
+        _ if node.is_asleep() => (HealthState::Done, crate::pod::ASLEEP),
+        NodeSummary { reachable: false, .. } => (HealthState::Gone, "unreachable"),
+        NodeSummary { ready: false, .. } => (HealthState::Bad, "not ready"),
+        NodeSummary { cordoned: true, .. } => (HealthState::Busy, "cordoned"),
+        _ => (HealthState::Ok, "ready"),
+    }
 }
 
 pub(super) fn issues(inputs: &StatusInputs, nodes: &[NodeSummary]) -> Vec<Issue> {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use skein_values::json::elements;
 
 use super::words::count;
-use super::{HealthState, ObjectRef, StatusInputs};
+use super::{HealthState, Issue, ObjectRef, Severity, StatusInputs};
 
 /// A Service's endpoints, each counted once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -38,9 +38,19 @@ pub struct ServiceStatus {
     pub state: HealthState,
     /// The `state` in a few words, such as `1 of 2 endpoints ready`.
     pub word: String,
+    /// Whether an issue keeps its visitors out. Ready endpoints alone do not mean that it responds.
+    #[serde(rename = "isBlocked", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_blocked: bool,
 }
 
-pub(super) fn from_inputs(inputs: &StatusInputs) -> Vec<ServiceStatus> {
+/// The API paths of the objects that the errors among these issues are about.
+pub(super) fn failing_paths<'a>(issues: impl IntoIterator<Item = &'a Issue>) -> BTreeSet<&'a str> {
+    let errors = issues.into_iter().filter(|issue| issue.level == Severity::Error);
+    errors.filter_map(|issue| Some(issue.object_ref.as_ref()?.path.as_str())).collect()
+}
+
+pub(super) fn from_inputs(inputs: &StatusInputs, issues: &[Issue]) -> Vec<ServiceStatus> {
+    let blocked = failing_paths(issues);
     let status = |(object_ref, service): (&ObjectRef, &Value)| {
         let endpoints = inputs.endpoint_counts.get(&(object_ref.namespace.clone(), object_ref.name.clone()));
         let (state, word) = match endpoints {
@@ -51,7 +61,12 @@ pub(super) fn from_inputs(inputs: &StatusInputs) -> Vec<ServiceStatus> {
                 (state, format!("{ready} of {} ready", count(*total, "endpoint")))
             }
         };
-        ServiceStatus { object_ref: object_ref.clone(), state, word }
+        ServiceStatus {
+            object_ref: object_ref.clone(),
+            state,
+            word,
+            is_blocked: blocked.contains(object_ref.path.as_str()),
+        }
     };
     inputs.for_kind("Service").map(status).collect()
 }

@@ -16,16 +16,15 @@ import { bytes, listed } from './words.js';
  * @typedef {{ namespace: string, name: string }} Place
  * @typedef {Place & { class: string, size?: string }} Target
  * @typedef {{ isNeeded: boolean, bytes: number | null, restarts: string[], warnings: string[] }} Conversion
- * @typedef {{ isVerifying: boolean, doneBytes: number, totalBytes: number, failure: string | null }} Transfer
- * @typedef {{ usedBytes: number | null, backedUpMs: number | null, transfer: Transfer | null }} Use
+ * @typedef {{ backedUpMs: number | null }} Use
  */
 
 const CONVERT_PATH = '/skein/v1/convert';
 /** How long a preview may take, and how long a copy may show no progress. */
 const CONVERT_TIMEOUT_MS = 600_000;
 const STANDSTILL_MS = 900_000;
-/** For how long further replicas are followed while their condition stays the same. The page of the volume shows the rest. */
-const COPIES_STANDSTILL_MS = 10_000;
+/** The node waits for the leader's choice of replicas before it calls them too few. */
+const VERDICT_TIMEOUT_MS = 60_000;
 const INVALID = 422;
 
 /** @type {(place: Place) => Promise<Claim>} */
@@ -95,8 +94,7 @@ export const runConversions = ({ title, targets }, sendOnce) =>
       const showNamed = (...content) => show(targets.length > 1 && h('h3', {}, target.name), content);
       outcomes.push(await runConversion(target, showNamed, sendOnce));
     }
-    const degraded = outcomes.find(({ isWarning }) => isWarning);
-    return { ...degraded, text: outcomes.map(({ text }) => text).join(' ') };
+    return { isWarning: outcomes.some(({ isWarning }) => isWarning), text: outcomes.map(({ text }) => text).join(' ') };
   });
 
 /** @param {Place} place */
@@ -128,11 +126,13 @@ async function convert(place) {
 async function runConversion(target, show, sendOnce) {
   show(h('p', {}, 'Waiting for its pods to terminate…'));
   await sendOnce(target.name, CONVERT_PATH, target);
-  await awaitData(target, progress(show, STANDSTILL_MS));
-  const copies = await awaitCopies(target, show);
-  const text = `${target.name} has the class ${target.class}${copies ? `: ${copies.message}` : ''}.`;
-  const isWarning = copies !== undefined && copies.status !== 'True';
-  return { text, isWarning, details: isWarning && h('p', {}, 'It does not survive the loss of a machine until it has more replicas.') };
+  const waiting = progress(show, STANDSTILL_MS);
+  const path = encoded`/skein/v1/conversion?namespace=${target.namespace}&name=${target.name}&class=${target.class}`;
+  return until(async () => {
+    const { phase, message } = await request(path, { timeoutMs: VERDICT_TIMEOUT_MS });
+    if (phase === 'failed') throw new Error(message);
+    return phase === 'progressing' ? waiting(message) : { text: message, isWarning: phase === 'degraded' };
+  });
 }
 
 /**
@@ -153,40 +153,4 @@ async function planOf(title, target) {
     if (!(await confirm({ title, lines: [], content, yes: 'Try again' }))) return undefined;
     target.size = size.input.value.trim() || undefined;
   }
-}
-
-/**
- * @param {Target} target
- * @param {(text: string) => undefined} waiting
- */
-function awaitData(target, waiting) {
-  return until(async () => {
-    const { items: [use], warnings } = await readUse(target);
-    if (!use) throw new Error(`The claim ${target.name} is gone. Its data is in the trash.`);
-    if (use.transfer) {
-      const { isVerifying, doneBytes, totalBytes, failure } = use.transfer;
-      if (failure) throw new Error(`It cannot be copied: ${failure}. Its data is kept, and the copy is tried again.`);
-      return waiting(`${isVerifying ? 'Comparing' : 'Copying'}: ${bytes(Math.min(doneBytes, totalBytes))} of ${bytes(totalBytes)}`);
-    }
-    const { spec, status } = await readClaim(target);
-    const hasData = !warnings.length && use.usedBytes !== null && status?.phase === 'Bound';
-    return (hasData && spec.storageClassName === target.class) || waiting(warnings[0] ?? 'Waiting for its volume…');
-  });
-}
-
-/**
- * Resolves to the condition of its replicas once they are in sync or make no progress; to undefined if it has none.
- * @param {Target} target
- * @param {import('./task.js').Show} show
- */
-async function awaitCopies(target, show) {
-  /** @type {{ message?: string, sinceMs: number }} */
-  let last = { sinceMs: Date.now() };
-  const { copies } = await until(async () => {
-    const copies = conditionOf(await readClaim(target), 'Replicated');
-    if (copies?.message !== last.message) last = { message: copies?.message, sinceMs: Date.now() };
-    show(h('p', {}, copies?.message));
-    return (!copies || copies.status === 'True' || Date.now() - last.sinceMs > COPIES_STANDSTILL_MS) && { copies };
-  });
-  return copies;
 }

@@ -22,12 +22,9 @@ const MACHINE_TROUBLES = new Set([
   ...['link', 'duplicateAddress', 'soleRelay', 'witness'],
 ]);
 
-/** A machine's state and the word for it. */
-export function machineState({ reachable, ready, cordoned, since, roams }) {
-  if (!reachable && roams) return { state: 'done', word: 'asleep' };
-  if (!reachable) return { state: 'gone', word: since ? `unreachable for ${age(since)}` : 'unreachable' };
-  if (!ready) return { state: 'bad', word: 'not ready' };
-  return cordoned ? { state: 'busy', word: 'cordoned' } : { state: 'ok', word: 'ready' };
+/** The node's word for a machine, with how long it has been gone. A node of 0.6 reports no state. */
+export function machineState({ state = 'done', word = 'state not reported', since }) {
+  return { state, word: state === 'gone' && since ? `${word} for ${age(since)}` : word };
 }
 
 /** A machine's site, unless the cluster has only one. */

@@ -87,7 +87,8 @@ async function awaitRelease(operation, onprogress) {
   onprogress(`${titlesOf(operation).running}: waiting for its services to be healthy…`);
   const { outcome, reason } = await until(async () => {
     const { items } = await request(encoded`/skein/v1/releases?project=${target.project}&operation=${id}`);
-    return !['deploying', 'starting'].includes(items[0]?.outcome) && (items[0] ?? {});
+    const [release = { isFinal: true }] = items;
+    return release.isFinal && release;
   });
   expireFacts();
   if (outcome === 'failed') throw new Error(`The new release of ${target.project} has failed: ${reason}`);

@@ -4,10 +4,10 @@ import { h } from './dom.js';
 import { empty, filter, rows, section, soft, stateWord, top, whenLoaded } from './parts.js';
 import { INGRESSES, SERVICES } from './resources.js';
 import { yamlLink } from './routes.js';
-import { cluster, isSame } from './status.js';
+import { cluster } from './status.js';
 import { troubles } from './troubles.js';
 import { watched, watchedWidely } from './watch.js';
-import { byMetadata, listed } from './words.js';
+import { byMetadata, listed, named } from './words.js';
 
 /** How many ports of a Service, and how many routes of an Ingress, are shown; the others are counted. */
 const LINES_LIMIT = 20;
@@ -21,7 +21,7 @@ const lanNameOf = ({ metadata }) => metadata.annotations?.['skein.dev/lan-name']
 
 export function servicesPage(initialFilter) {
   const [services, ingresses] = [watchedWidely(SERVICES), watchedWidely(INGRESSES)];
-  const endpoints = endpointStates(services);
+  const verdictOf = verdicts();
   const { field, fits, text } = filter('Filter services', initialFilter);
   const matches = object => {
     const hosts = (object.spec?.rules ?? []).map(rule => rule.host);
@@ -30,7 +30,7 @@ export function servicesPage(initialFilter) {
   const part = (title, list, name, row, hint) => {
     const shown = list.items.filter(matches).sort(byMetadata);
     const none = empty(`No ${title}`, text ? 'None matches the filter.' : hint);
-    const show = () => (shown.length ? rows(name, shown, object => row(object, endpoints)) : none);
+    const show = () => (shown.length ? rows(name, shown, object => row(object, verdictOf)) : none);
     return section(title, whenLoaded(list, title, show));
   };
   return [
@@ -55,19 +55,16 @@ export function addresses(namespace, labels) {
     const paths = (spec.rules ?? []).flatMap(rule => rule.http?.paths ?? []);
     return isOwn(spec.defaultBackend) || paths.some(path => isOwn(path.backend));
   });
-  const endpoints = endpointStates(services);
-  const row = object => (own.includes(object) ? serviceRow(object, endpoints) : ingressRow(object, endpoints, isOwn));
+  const verdictOf = verdicts();
+  const row = object => (own.includes(object) ? serviceRow(object, verdictOf) : ingressRow(object, verdictOf, isOwn));
   return section('Address', rows('ul.entries.addresses', [...ingresses.sort(byMetadata), ...own], row));
 }
 
-/** A function from a Service's namespace and name to its state and the word for it; false while that is unknown. */
-function endpointStates(services) {
-  const names = new Set(services.items.map(({ metadata }) => `${metadata.namespace}/${metadata.name}`));
-  const states = new Map((cluster.status.services ?? []).map(state => [`${state.about.namespace}/${state.about.name}`, state]));
-  return (namespace, name) => {
-    const isMissing = services.loaded && !services.forbidden && !services.cut && !names.has(`${namespace}/${name}`);
-    return isMissing ? { state: 'bad', word: 'no such Service' } : (states.get(`${namespace}/${name}`) ?? false);
-  };
+/** A function from the kind and the metadata of a Service or an Ingress to what the node says of it, if anything. */
+function verdicts() {
+  const { services = [], ingresses = [] } = cluster.status;
+  const byName = new Map([...services, ...ingresses].map(verdict => [named(verdict.about), verdict]));
+  return (kind, { namespace, name }) => byName.get(named({ kind, namespace, name }));
 }
 
 /** A link, made from its parts so that no text of a user can change its scheme or host; else the plain address. */
@@ -77,11 +74,6 @@ export function webLink(scheme, host, port, path = '') {
   const url = new URL(origin);
   url.pathname = path;
   return h('a.outside', { href: url.href, target: '_blank', rel: 'noreferrer' }, `${url.origin}${path}`);
-}
-
-/** The troubles of a Service or an Ingress. Ready endpoints alone do not mean that it answers. */
-function troublesOf(kind, { namespace, name }) {
-  return cluster.status.troubles.filter(({ about }) => isSame(about, { kind, namespace, name }));
 }
 
 function entry({ metadata }, kind, state, lines) {
@@ -95,16 +87,15 @@ function entry({ metadata }, kind, state, lines) {
   );
 }
 
-function serviceRow(service, endpoints) {
+function serviceRow(service, verdictOf) {
   const { metadata, spec } = service;
   const addresses = [...addressesOf(service), ...(spec.externalIPs ?? [])];
   const lanName = spec.type === 'LoadBalancer' && lanNameOf(service);
   const host = lanName ? `${lanName}.local` : addresses[0];
-  const state = endpoints(metadata.namespace, metadata.name);
+  const state = verdictOf('Service', metadata);
   const inside = spec.externalName ?? (spec.clusterIP === 'None' ? 'headless' : spec.clusterIP);
-  const fails = troublesOf('Service', metadata).some(({ level }) => level === 'error');
   return entry(service, spec.type ?? 'ClusterIP', state && h('p', {}, stateWord(state)), [
-    fails && h('p', {}, stateWord({ state: 'bad', word: 'visitors do not get through' })),
+    state?.isBlocked && h('p', {}, stateWord({ state: 'bad', word: 'visitors do not get through' })),
     h('p', {}, soft('In the cluster '), `${metadata.name}.${metadata.namespace}`, inside && ` (${inside})`),
     addresses.length > 0 && h('p', {}, soft('From outside '), listed(addresses)),
     ...(spec.ports ?? []).map(port => portLine(port, host)),
@@ -117,15 +108,14 @@ function portLine({ name, port, targetPort = port, nodePort, protocol = 'TCP', a
   return h('p', {}, soft('Port '), text, host && [', at ', scheme ? webLink(scheme, host, port) : `${host}:${port}`]);
 }
 
-function ingressRow(ingress, endpoints, isShown = () => true) {
+function ingressRow(ingress, verdictOf, isShown = () => true) {
   const { metadata, spec = {} } = ingress;
   const addresses = addressesOf(ingress);
   const covers = (pattern, host) => pattern === host || pattern === host?.replace(/^[^.]+/, '*');
   const hasTls = host => spec.tls?.some(({ hosts }) => !hosts?.length || hosts.some(one => covers(one, host)));
-  const isDown = troublesOf('Ingress', metadata).some(({ level, kind }) => level === 'error' && kind !== 'serverErrors');
-  const down = isDown && { state: 'bad', word: 'not served' };
+  const backends = new Map(Object.entries(verdictOf('Ingress', metadata)?.backends ?? {}));
   const line = (from, { service } = {}) => {
-    const state = down || (service && endpoints(metadata.namespace, service.name));
+    const state = backends.get(service?.name ?? '');
     const to = service ? `${service.name}:${service.port?.number ?? service.port?.name}` : 'no Service';
     return h('p.route', {}, h('span', {}, from, soft(' to '), to), state && stateWord(state));
   };

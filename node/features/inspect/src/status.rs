@@ -347,18 +347,24 @@ async fn add_objects(
             let [namespace, name] = name_in(&object.value["metadata"]);
             let is_judged = match resource.kind_name {
                 "Ingress" => overview.served_ingresses.contains(&(Arc::<str>::from(namespace), Arc::<str>::from(name))),
-                // To whoever does not see what it selects, it would seem to select nothing.
-                "Service" => rights.may_list(&PODS, namespace) && rights.may_list(&DEPLOYMENTS, namespace),
+                "Service" => may_judge_services(rights, namespace),
                 _ => true,
             };
-            if is_judged && rights.may_list(resource, namespace) {
-                inputs.objects.push((object_ref(resource, namespace, name), object.value.load()));
+            let entry = || (object_ref(resource, namespace, name), object.value.load());
+            match (resource.kind_name, is_judged, rights.may_list(resource, namespace)) {
+                (_, true, true) => inputs.objects.push(entry()),
+                ("Ingress", false, true) => inputs.foreign_ingresses.push(entry()),
+                _ => {}
             }
         }
     }
     for namespace in backend.list(resource::NAMESPACES.kind(), None).await? {
+        let [_, name] = name_in(&namespace.value["metadata"]);
         if NamespaceOwner::from_namespace(&namespace.value) != NamespaceOwner::Nobody {
-            inputs.user_namespaces.insert(name_in(&namespace.value["metadata"])[1].to_owned());
+            inputs.user_namespaces.insert(name.to_owned());
+        }
+        if !may_judge_services(rights, name) {
+            inputs.hidden_service_namespaces.insert(name.to_owned());
         }
     }
     for volume in backend.list(resource::PERSISTENT_VOLUMES.kind(), None).await? {
@@ -366,6 +372,11 @@ async fn add_objects(
         inputs.volume_nodes.extend(node.map(|node| (name_in(&volume.value["metadata"])[1].to_owned(), node)));
     }
     add_endpoints(backend, inputs).await
+}
+
+/// To whoever does not see what a Service selects, it would seem to select nothing.
+fn may_judge_services(rights: &mut ListPermissions<'_>, namespace: &str) -> bool {
+    [&SERVICES, &PODS, &DEPLOYMENTS].into_iter().all(|resource| rights.may_list(resource, namespace))
 }
 
 /// The node of a PersistentVolume that no other node can mount.

@@ -19,6 +19,7 @@ use skein_compose_executor::{
 };
 use skein_handle::NodeHandle;
 use skein_handle::members::name_of;
+use skein_kube::query::Query;
 use skein_kube::status::Status;
 use skein_status::operations::{OperationCommand, OperationTarget};
 use skein_status::releases::ReleaseRequest;
@@ -235,4 +236,19 @@ pub(crate) async fn act(service: &Arc<OperationService>, call: &BufferedRequest)
         }))
     };
     Ok(json!(start_work(service, call, (&target, command_of(&request)), Some(revision), &work).await?))
+}
+
+/// `/skein/v1/conversion`, for whoever may get the claim.
+pub(crate) async fn conversion(
+    service: &OperationService,
+    call: &BufferedRequest,
+) -> Result<volumes::ConversionStatus, Status> {
+    let query = Query::parse(call.uri.query())?;
+    let [Some(namespace), Some(name), Some(class)] =
+        ["namespace", "name", "class"].map(|key| query.get(key).filter(|value| !value.is_empty()))
+    else {
+        return Err(Status::bad_request("a conversion needs ?namespace=NAME&name=CLAIM&class=CLASS"));
+    };
+    let api = DelegatedApi(DelegatedClient::for_request(&service.handle.api, call));
+    volumes::conversion_status(api.unwatched(), namespace, name, class).await.map_err(status_of)
 }

@@ -89,6 +89,9 @@ pub fn registration() -> FeatureRegistration<OperationService> {
             json_reply(releases::list(service, call))
         }),
         post(ROLLBACK_PATH, |service, _, call| json_reply(releases::plan_rollback(service, call))),
+        FeatureRoute::get("/skein/v1/conversion", RouteAccess::User, |service: &Arc<OperationService>, _, call| {
+            json_reply(dashboard::conversion(service, call))
+        }),
         post("/skein/v1/page/compose", |service, _, call| json_reply(dashboard::deploy(service, call))),
         post("/skein/v1/page/project-plan", |service, _, call| json_reply(dashboard::act(service, call))),
     ];

@@ -168,6 +168,8 @@ pub struct ReleaseItem {
     pub images: Vec<String>,
     pub changed_images: Vec<String>,
     pub outcome: ReleaseOutcome,
+    /// [`ReleaseOutcome::is_final`], for the dashboard.
+    pub is_final: bool,
     /// Whether a failure rolls it back.
     pub is_atomic: bool,
     /// Why it has failed.

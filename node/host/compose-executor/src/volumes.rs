@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_compose::ClusterState;
 use skein_compose::plan::{self, PlanStep};
@@ -32,6 +32,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 const REPLICA_CHOICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The condition of a claim that says whether all its replicas are in sync.
 const REPLICATED: &str = "Replicated";
+const CONVERSION_ADVICE: &str =
+    "its data is kept, and the copy is tried again; to go back, convert it to the class that it had";
+const TOO_FEW_REPLICAS: &str = "has too few replicas to survive the loss of a machine";
 
 /// What the nodes report about claims.
 #[derive(Debug, Default, Deserialize)]
@@ -164,11 +167,9 @@ pub fn convert<'a>(
         let conversion = send_conversion(cx, request).await?;
         if !request.dry_run {
             let (namespace, name) = (&request.namespace, &request.name);
-            let advice =
-                "its data is kept, and the copy is tried again; to go back, convert it to the class that it had";
             await_data(cx, namespace, name, &format!("{namespace}/{name}"))
                 .await
-                .map_err(|error| error.advise(advice))?;
+                .map_err(|error| error.advise(CONVERSION_ADVICE))?;
         }
         Ok(conversion)
     })
@@ -235,6 +236,46 @@ fn claim_path(namespace: &str, name: &str) -> String {
     format!("/api/v1/namespaces/{}/persistentvolumeclaims/{}", encode(namespace), encode(name))
 }
 
+/// How far the copy of data into a claim is.
+enum CopyProgress {
+    /// With a text for the user.
+    Running(String),
+    /// With the error's message.
+    Failed(String),
+    Done,
+}
+
+/// `title` names the data.
+async fn copy_progress(
+    cx: ExecutorContext<'_>,
+    namespace: &str,
+    name: &str,
+    title: &str,
+) -> Result<CopyProgress, ExecutorError> {
+    let ClaimUsage { items, warnings } = usage(cx, namespace, name).await?;
+    let Some(claim) = items.into_iter().next() else {
+        return Err(ExecutorError::failed(format!("the claim {namespace}/{name} is gone")));
+    };
+    Ok(match (claim.transfer, warnings.first()) {
+        (Some(ClaimTransfer { failure: Some(reason), .. }), _) => {
+            CopyProgress::Failed(format!("{title} cannot be copied: {reason}"))
+        }
+        (Some(ClaimTransfer { is_verifying, done_bytes, total_bytes, .. }), _) => {
+            let activity = if is_verifying { "catching up" } else { "copying" };
+            let (done, total) = (size(done_bytes.min(total_bytes)), size(total_bytes));
+            CopyProgress::Running(format!("{title}: {activity}, {done} of {total}"))
+        }
+        (None, Some(warning)) => CopyProgress::Running(warning.clone()),
+        (None, None)
+            if claim.used_bytes.is_some()
+                && cx.get(&claim_path(namespace, name)).await?["status"]["phase"] == "Bound" =>
+        {
+            CopyProgress::Done
+        }
+        (None, None) => CopyProgress::Running(format!("{title}: waiting for its volume")),
+    })
+}
+
 /// Waits until a claim has the data that is being copied into it. `title` names that data.
 ///
 /// # Errors
@@ -247,29 +288,44 @@ pub async fn await_data(
 ) -> Result<(), ExecutorError> {
     let mut guard = StallGuard::new(cx);
     loop {
-        let ClaimUsage { items, warnings } = usage(cx, namespace, name).await?;
-        let claim = items
-            .into_iter()
-            .next()
-            .ok_or_else(|| ExecutorError::failed(format!("the claim {namespace}/{name} is gone")))?;
-        let text = match (claim.transfer, warnings.first()) {
-            (Some(ClaimTransfer { failure: Some(reason), .. }), _) => {
-                return Err(ExecutorError::failed(format!("{title} cannot be copied: {reason}")));
-            }
-            (Some(ClaimTransfer { is_verifying, done_bytes, total_bytes, .. }), _) => {
-                let activity = if is_verifying { "catching up" } else { "copying" };
-                format!("{title}: {activity}, {} of {}", size(done_bytes.min(total_bytes)), size(total_bytes))
-            }
-            (None, Some(warning)) => warning.clone(),
-            (None, None)
-                if claim.used_bytes.is_some()
-                    && cx.get(&claim_path(namespace, name)).await?["status"]["phase"] == "Bound" =>
-            {
-                return Ok(());
-            }
-            (None, None) => format!("{title}: waiting for its volume"),
+        match copy_progress(cx, namespace, name, title).await? {
+            CopyProgress::Running(text) => guard.show_and_pause(text).await?,
+            CopyProgress::Failed(message) => return Err(ExecutorError::failed(message)),
+            CopyProgress::Done => return Ok(()),
+        }
+    }
+}
+
+/// How far a claim's replicas are, with the message of its condition.
+enum ReplicaProgress {
+    NotReplicated,
+    Copying(String),
+    InSync(String),
+    TooFew(String),
+}
+
+/// Waits up to [`REPLICA_CHOICE_TIMEOUT`] for a change while replicas are lacking and none is being made.
+async fn replica_progress(
+    guard: &mut StallGuard<'_>,
+    namespace: &str,
+    name: &str,
+) -> Result<ReplicaProgress, ExecutorError> {
+    loop {
+        let stored = guard.cx.get(&claim_path(namespace, name)).await?;
+        let Some(condition) =
+            elements(&stored["status"]["conditions"]).find(|condition| condition["type"] == REPLICATED)
+        else {
+            return Ok(ReplicaProgress::NotReplicated);
         };
-        guard.show_and_pause(text).await?;
+        let state = String::from_iter(condition["message"].as_str());
+        if condition["status"] == "True" {
+            return Ok(ReplicaProgress::InSync(state));
+        } else if wording::is_copying(&state) {
+            return Ok(ReplicaProgress::Copying(state));
+        } else if guard.changed_at.elapsed() > REPLICA_CHOICE_TIMEOUT {
+            return Ok(ReplicaProgress::TooFew(state));
+        }
+        guard.show_and_pause(format!("{namespace}/{name}: {state}")).await?;
     }
 }
 
@@ -284,21 +340,61 @@ pub async fn await_replicas(
 ) -> Result<Option<String>, ExecutorError> {
     let mut guard = StallGuard::new(cx);
     loop {
-        let stored = cx.get(&claim_path(namespace, name)).await?;
-        let Some(condition) =
-            elements(&stored["status"]["conditions"]).find(|condition| condition["type"] == REPLICATED)
-        else {
-            return Ok(None);
-        };
-        let state = String::from_iter(condition["message"].as_str());
-        if condition["status"] == "True" {
-            return Ok(Some(state));
-        } else if !wording::is_copying(&state) && guard.changed_at.elapsed() > REPLICA_CHOICE_TIMEOUT {
-            cx.warn(format!(
-                "{namespace}/{name} has too few replicas to survive the loss of a machine; skein status says why"
-            ));
-            return Ok(Some(state));
+        match replica_progress(&mut guard, namespace, name).await? {
+            ReplicaProgress::NotReplicated => return Ok(None),
+            ReplicaProgress::Copying(state) => guard.show_and_pause(format!("{namespace}/{name}: {state}")).await?,
+            ReplicaProgress::InSync(state) => return Ok(Some(state)),
+            ReplicaProgress::TooFew(state) => {
+                cx.warn(format!("{namespace}/{name} {TOO_FEW_REPLICAS}; skein status says why"));
+                return Ok(Some(state));
+            }
         }
-        guard.show_and_pause(format!("{namespace}/{name}: {state}")).await?;
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ConversionPhase {
+    Progressing,
+    Complete,
+    /// The claim has its data, and too few replicas.
+    Degraded,
+    Failed,
+}
+
+/// What has come of a conversion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ConversionStatus {
+    pub phase: ConversionPhase,
+    pub message: String,
+}
+
+/// Looks once at a claim that was converted to `class`, for a client that polls. It is judged as by [`await_data`] and [`await_replicas`].
+///
+/// # Errors
+/// When the API fails, or the claim is gone.
+pub async fn conversion_status(
+    cx: ExecutorContext<'_>,
+    namespace: &str,
+    name: &str,
+    class: &str,
+) -> Result<ConversionStatus, ExecutorError> {
+    let has_class = cx.get(&claim_path(namespace, name)).await?["spec"]["storageClassName"] == class;
+    let converted = format!("{name} has the class {class}");
+    let (phase, message) = match copy_progress(cx, namespace, name, name).await? {
+        CopyProgress::Running(text) => (ConversionPhase::Progressing, text),
+        CopyProgress::Failed(message) => (ConversionPhase::Failed, format!("{message}; {CONVERSION_ADVICE}")),
+        CopyProgress::Done if !has_class => {
+            (ConversionPhase::Failed, format!("{name} does not have the class {class}; see the history"))
+        }
+        CopyProgress::Done => match replica_progress(&mut StallGuard::new(cx), namespace, name).await? {
+            ReplicaProgress::NotReplicated => (ConversionPhase::Complete, format!("{converted}.")),
+            ReplicaProgress::Copying(state) => (ConversionPhase::Progressing, format!("{name}: {state}")),
+            ReplicaProgress::InSync(state) => (ConversionPhase::Complete, format!("{converted}: {state}.")),
+            ReplicaProgress::TooFew(state) => {
+                (ConversionPhase::Degraded, format!("{converted}: {state}. It {TOO_FEW_REPLICAS}."))
+            }
+        },
+    };
+    Ok(ConversionStatus { phase, message })
 }

@@ -24,6 +24,7 @@ pub(super) fn restrict(status: &mut ClusterStatus, namespace: &str) {
     status.volumes.retain(|volume| is_inside(&volume.object_ref));
     status.claims.retain(|claim| is_inside(&claim.object_ref));
     status.services.retain(|service| is_inside(&service.object_ref));
+    status.ingresses.retain(|ingress| is_inside(&ingress.object_ref));
     status.merges.retain(|merge| is_inside(&merge.object_ref));
     let images = Vec::from_iter(status.workloads.iter().map(|workload| skein_compose::familiar(&workload.image)));
     // The name of a namespace's own image has a prefix.

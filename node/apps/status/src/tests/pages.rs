@@ -69,3 +69,74 @@ fn a_service_without_restart_is_not_called_running_before_it_is_ready() {
         );
     }
 }
+
+#[test]
+fn a_node_has_one_state() {
+    let mut cordoned = node("d", "True");
+    Arc::make_mut(&mut cordoned)["spec"] = json!({"unschedulable": true});
+    let nodes = vec![node("a", "True"), node("b", "Unknown"), node("c", "False"), cordoned, node("e", "Unknown")];
+    let mut inputs = StatusInputs { nodes, ..facts(&ready()) };
+    inputs.sites.places.insert("e".into(), PeerLocation { roams: true, ..PeerLocation::default() });
+    let status = ClusterStatus::from_inputs(inputs);
+    assert_eq!(
+        Vec::from_iter(status.nodes.iter().map(|node| (node.state, node.word.as_str()))),
+        [
+            (Some(HealthState::Ok), "ready"),
+            (Some(HealthState::Gone), "unreachable"),
+            (Some(HealthState::Bad), "not ready"),
+            (Some(HealthState::Busy), "cordoned"),
+            (Some(HealthState::Done), "asleep"),
+        ]
+    );
+}
+
+/// An Ingress with routes to the Service `api`, which is ready, and to `absent`.
+fn with_ingress() -> StatusInputs {
+    let backend = |name: &str| json!({"service": {"name": name, "port": {"number": 80}}});
+    let rules = json!([{"http": {"paths": [{"backend": backend("api")}]}}]);
+    let mut inputs = facts(&ready());
+    inputs.objects.push(object("Service", "api", None, json!({"spec": {"ports": [{"port": 80}]}})));
+    inputs.endpoint_counts.insert(("shop".into(), "api".into()), EndpointCount { ready: 1, total: 1 });
+    let spec = json!({"rules": rules, "defaultBackend": backend("absent")});
+    inputs.objects.push(object("Ingress", "front", None, json!({"spec": spec})));
+    inputs
+}
+
+fn backend_words(inputs: StatusInputs) -> Vec<String> {
+    let backends = ClusterStatus::from_inputs(inputs).ingresses.remove(0).backends;
+    backends.into_iter().map(|(name, backend)| format!("{name}: {}", backend.word)).collect()
+}
+
+#[test]
+fn a_route_has_the_state_of_its_service_whoever_serves_it() {
+    let expected = ["absent: no such Service", "api: 1 of 1 endpoint ready"];
+    assert_eq!(backend_words(with_ingress()), expected);
+    let mut foreign = with_ingress();
+    foreign.foreign_ingresses.extend(foreign.objects.pop());
+    assert_eq!(backend_words(foreign), expected);
+}
+
+#[test]
+fn a_service_that_the_user_may_not_see_is_not_called_missing() {
+    let mut inputs = with_ingress();
+    inputs.objects.retain(|(object_ref, _)| object_ref.kind != "Service");
+    inputs.hidden_service_namespaces.insert("shop".into());
+    assert_eq!(backend_words(inputs), Vec::<String>::new());
+}
+
+#[test]
+fn no_route_of_a_withheld_ingress_is_served() {
+    let mut inputs = with_ingress();
+    let problem = IngressProblem { reason: "Withheld", message: "it is not public".into(), is_withheld: true };
+    inputs.ingress_problems.push((object("Ingress", "front", None, json!({})).0, problem));
+    assert_eq!(backend_words(inputs), ["absent: not served", "api: not served"]);
+}
+
+#[test]
+fn only_an_error_about_a_service_blocks_it() {
+    let is_blocked = |level: Severity| {
+        let issue = object("Service", "api", None, json!({})).0.issue(IssueKind::Port, level, "does not have its port");
+        services::from_inputs(&with_ingress(), &[issue])[0].is_blocked
+    };
+    assert_eq!([Severity::Error, Severity::Warning].map(is_blocked), [true, false]);
+}

@@ -83,6 +83,7 @@ pub(super) fn item_of(known: &ProjectReleases, release: &Release) -> ReleaseItem
         images: release.version.images.keys().cloned().collect(),
         changed_images: known.changed_images(release).into_iter().map(str::to_owned).collect(),
         outcome: release.outcome,
+        is_final: release.outcome.is_final(),
         is_atomic: release.request.is_atomic,
         reason: failure.map(|failure| failure.reason.clone()),
         is_rollback_due: failure.is_some_and(|failure| failure.is_rollback_due) && known.latest() == Some(release),
