@@ -103,7 +103,11 @@ pub(crate) enum BackupCommand {
         source: SourceFlags,
     },
     /// Stop scheduled backups; existing backups are kept
-    Stop,
+    Stop {
+        /// Also delete the cluster's record of their location, with a bucket's credentials; the dashboard then no longer lists them
+        #[arg(long)]
+        forget: bool,
+    },
     /// Let a restored cluster make the scheduled backups, into the repository that it was restored from
     Resume,
 }

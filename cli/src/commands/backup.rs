@@ -44,11 +44,22 @@ pub(crate) async fn run(client: Client, mut flags: BackupFlags) -> Result<(), Co
             let BackupSchedule { location, rhythm, .. } = send_request(&client, &BackupRequest::Resume).await?;
             print(&format!("backups are made {} to {location}\n", describe(&rhythm)))
         }
-        Some(BackupCommand::Stop) => {
-            let had_one: bool = send_request(&client, &BackupRequest::Stop).await?;
-            print(if had_one { "the schedule has ended; its backups stay\n" } else { "there is no schedule\n" })
-        }
+        Some(BackupCommand::Stop { forget }) => stop(&client, forget).await,
     }
+}
+
+async fn stop(client: &Client, forgets: bool) -> Result<(), CommandError> {
+    let had_schedule: bool = send_request(client, &BackupRequest::Stop).await?;
+    print(if had_schedule { "the schedule has ended; its backups stay\n" } else { "there is no schedule\n" })?;
+    if !forgets {
+        return Ok(());
+    }
+    let had_record: bool = send_request(client, &BackupRequest::Forget).await?;
+    print(if had_record {
+        "the cluster has forgotten where the backups are\n"
+    } else {
+        "the cluster has no record of an ended schedule\n"
+    })
 }
 
 fn describe(rhythm: &BackupFrequency) -> String {

@@ -92,6 +92,8 @@ pub enum BackupRequest {
     Schedule,
     /// Ends the schedule. The result is whether there was one.
     Stop,
+    /// Forgets the location and the credentials of the ended schedule. The result is whether there was one.
+    Forget,
     /// Confirms a restored schedule. The result is the `Schedule`.
     Resume,
     /// Cancels all restores, or releases the directories of one namespace. The result is how many things that has ended.
@@ -115,6 +117,7 @@ impl BackupRequest {
             Self::Backup { .. }
             | Self::Schedule
             | Self::Stop
+            | Self::Forget
             | Self::Resume
             | Self::Cancel(_)
             | Self::Repository(_) => false,
@@ -328,6 +331,7 @@ impl BackupService {
                 Ok(json!(schedule.map(|of| BackupSchedule { node: of.node.filter(|node| *node != local_name), ..of })))
             }
             BackupRequest::Stop => self.end_schedule().await.map(Value::from),
+            BackupRequest::Forget => self.forget_ended_schedule().await.map(Value::from),
             BackupRequest::Resume => self.confirm_schedule().await.map(|schedule| json!(schedule)),
             BackupRequest::Cancel(namespace) => self.cancel_restores(namespace, report).await.map(Value::from),
             BackupRequest::Restore(request) => {
