@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skein_values::compose::{SOURCE_FILE_KEY, SOURCE_VARIABLES_KEY};
 
-use crate::files::{FileEntry, FilePermissions, ProjectFiles};
+use crate::files::{FileEntry, FilePermissions, ProjectFiles, join};
 use crate::load::LoadOptions;
 use crate::problem::Problem;
 use crate::variables::Variables;
@@ -167,6 +167,23 @@ impl ProjectSource {
         layout.shell.retain(|name, _| !assigned.contains(name.as_str()));
         layout.edited_by = (!layout.is_pasted).then(|| user.to_owned());
         ProjectSource { text, variables, layout }
+    }
+
+    /// The source of a project of another name, in the directory that a pasted project would have. `None`: a file is outside of the
+    /// project's directory, so that a relative path would no longer lead to it.
+    pub(crate) fn renamed(&self, project: &str) -> Option<Self> {
+        let (old, dir) = (&self.layout, Path::new(PASTED_ROOT).join(project));
+        let moved = |path: &PathBuf| Some(join(&dir, path.strip_prefix(&old.dir).ok()?));
+        let layout = SourceLayout {
+            compose_files: old.compose_files.iter().map(moved).collect::<Option<_>>()?,
+            env_files: old.env_files.iter().map(moved).collect::<Option<_>>()?,
+            files: old.files.iter().map(|(path, file)| Some((moved(path)?, file.clone()))).collect::<Option<_>>()?,
+            access: old.access.iter().map(|(path, access)| Some((moved(path)?, *access))).collect::<Option<_>>()?,
+            copied_dirs: old.copied_dirs.iter().map(moved).collect::<Option<_>>()?,
+            dir: dir.clone(),
+            ..old.clone()
+        };
+        Some(ProjectSource { layout, ..self.clone() })
     }
 
     /// The names of the variables that come from the shell of the last `up`.

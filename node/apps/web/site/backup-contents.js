@@ -53,5 +53,5 @@ function row(schedule, backup, { name, isProject, workloads, volumes }) {
     workloads.length > 0 && h('p', {}, soft(isProject ? 'Services ' : 'Workloads '), listed(workloads)),
     sizes.length > 0 && h('p', {}, soft('Data '), listed(sizes)),
   ];
-  return h('li', { key: name }, h('div', {}, lines), button('Restore', () => restore(schedule, { namespace: name }, backup)));
+  return h('li', { key: name }, h('div', {}, lines), button('Restore', () => restore(schedule, { namespace: name, isProject }, backup)));
 }

@@ -247,6 +247,7 @@ export function originLines({ isPasted, isEditable, places }) {
     const also = places.length > 0 && [' It was also deployed from ', where, ', where the files may differ.'];
     return h('p', {}, 'It was pasted here, and is kept with its variables in a Secret.', also);
   }
+  if (!places.length && isEditable) return h('p', {}, 'It was restored from a backup, and is kept with its variables in a Secret.');
   if (!places.length) return h('p', {}, 'It was pasted, and is not kept. To edit it here, deploy it once more.');
   const stored = isEditable && h('p.soft', {}, 'The cluster keeps a copy. If you edit that here, the next up there warns before it replaces the edit.');
   return [h('p', {}, 'It is edited in ', where, '. After an edit, run there:'), command('skein compose up -d'), stored];

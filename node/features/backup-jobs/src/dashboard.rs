@@ -16,6 +16,7 @@ use self::restore::DashboardRestore;
 use super::repository::{self, ListedBackup, Passphrase};
 use super::{BackupService, MIN_EVERY_S};
 
+mod renamed_project;
 mod restore;
 
 /// The most backups that are listed, the newest. Each takes a read of the repository.

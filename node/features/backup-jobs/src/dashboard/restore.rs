@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skein_backup::{Error, ProgressSink, Repository, RepositoryLocation, Result};
+use skein_backup::{Error, ProgressSink, Repository, RepositoryLocation, RestorePlan, Result};
 use tokio::time::{Instant, sleep};
 
 use crate::repository::Passphrase;
@@ -27,10 +27,13 @@ pub(super) struct DashboardRestore {
     keep_data: bool,
     /// As `--as`. A volume that has this name already is never replaced.
     rename_to: Option<String>,
+    /// Whether the namespace's Compose project is restored under that name too, without being started.
+    #[serde(default)]
+    with_project: bool,
 }
 
 /// What a restore would do, or has done, beside the lines of its plan.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct RestoreSummary {
     /// How many objects, directories and images change.
     changes: usize,
@@ -40,6 +43,21 @@ pub(super) struct RestoreSummary {
     fates: Vec<(String, String)>,
     /// The names of the pods that are restarted.
     restarts: Vec<String>,
+    /// What to change in a renamed project before it is started.
+    warnings: Vec<String>,
+}
+
+impl RestoreSummary {
+    fn from_plan(plan: &RestorePlan<'_>) -> Self {
+        let displacement = plan.displacement().clone();
+        RestoreSummary {
+            changes: plan.changes(),
+            filled: plan.filled_claims().iter().map(|(namespace, name)| format!("{namespace}/{name}")).collect(),
+            fates: displacement.fates,
+            restarts: displacement.restarts,
+            warnings: Vec::new(),
+        }
+    }
 }
 
 impl BackupService {
@@ -49,7 +67,11 @@ impl BackupService {
         location: RepositoryLocation,
         report: ProgressSink<'_>,
     ) -> Result<RestoreSummary> {
-        let DashboardRestore { namespace, name, backup, passphrase, dry_run, keep_data, rename_to } = request;
+        let DashboardRestore { namespace, name, backup, passphrase, dry_run, keep_data, rename_to, with_project } =
+            request;
+        if with_project && (name.is_some() || rename_to.is_none()) {
+            return Err(Error::other("only a whole project is restored under another name; reload the page"));
+        }
         let replaces_data = !keep_data && rename_to.is_none();
         let (_, secret) = Repository::unlock(&location, &passphrase.0).await?;
         let request = RestoreRequest {
@@ -61,28 +83,42 @@ impl BackupService {
             apply: !dry_run,
             allow_empty: false,
             no_schedule: true,
-            rename_to,
+            // A renamed backup has only claims, and the project's record is read first.
+            rename_to: None,
             is_genesis: false,
         };
         let _alone = self.restore_alone()?;
-        let (restore, selection) = Box::pin(request.open(replaces_data)).await?;
-        let plan = restore.plan(self, &selection).await?;
-        let filled = plan.filled_claims();
-        if let Some(name) = name.filter(|_| replaces_data && filled.is_empty()) {
-            return Err(Error::Other(format!("no backup here has data of {namespace}/{name}; nothing was changed")));
+        let (mut restore, mut selection) = Box::pin(request.open(replaces_data)).await?;
+        let copy = match rename_to.as_deref().filter(|_| with_project) {
+            Some(target) => Some(self.plan_copy(&restore, &namespace, target).await?),
+            None => None,
+        };
+        let mut summary = RestoreSummary::default();
+        if copy.as_ref().is_none_or(|copy| copy.has_volumes) {
+            if let Some(target) = &rename_to {
+                selection = restore.rename(&selection, target)?;
+            }
+            let plan = restore.plan(self, &selection).await?;
+            if let Some(name) = name.filter(|_| replaces_data && plan.filled_claims().is_empty()) {
+                return Err(Error::Other(format!(
+                    "no backup here has data of {namespace}/{name}; nothing was changed"
+                )));
+            }
+            report_plan(&restore, &plan, report);
+            if request.apply && plan.changes() > 0 {
+                Box::pin(self.carry_out((&restore, &selection, &plan), None, report)).await?;
+                self.await_bound(&plan.filled_claims()).await?;
+            }
+            summary = RestoreSummary::from_plan(&plan);
         }
-        report_plan(&restore, &plan, report);
-        if request.apply && plan.changes() > 0 {
-            Box::pin(self.carry_out((&restore, &selection, &plan), None, report)).await?;
-            self.await_bound(&filled).await?;
+        if let Some(copy) = copy {
+            report("create  the project's Compose file and variables".to_owned());
+            if request.apply {
+                self.create_copy(&copy, report).await?;
+            }
+            summary = RestoreSummary { changes: summary.changes + 1, warnings: copy.warnings, ..summary };
         }
-        let displacement = plan.displacement().clone();
-        Ok(RestoreSummary {
-            changes: plan.changes(),
-            filled: filled.iter().map(|(namespace, name)| format!("{namespace}/{name}")).collect(),
-            fates: displacement.fates,
-            restarts: displacement.restarts,
-        })
+        Ok(summary)
     }
 
     async fn await_bound(&self, claims: &[(String, String)]) -> Result<()> {
