@@ -241,6 +241,11 @@ fn becomes_strict(cluster: &mut Cluster) -> LabResult<String> {
     for (account, pod) in [("db", "db-0"), ("proxy", proxy.as_str())] {
         let api = api_for(cluster, AWAY, account, pod)?;
         api.create(&core(NAMESPACE, "configmaps"), &config_map(account, "holder", ""))?;
+        // Operators keep their ConfigMaps like this.
+        let path = core(NAMESPACE, &format!("configmaps/{account}?fieldManager=operator&force=true"));
+        let body = config_map(account, "setting", "on").to_string();
+        let applied = api.call(("PATCH", &path), ("application/apply-patch+yaml", body.as_bytes()), SOON)?;
+        ensure(applied.status == 200, || format!("the forced apply got {}", applied.status))?;
         ensure(!skein(cluster, AWAY, &format!("why {pod}"))?.contains("is strict"), || {
             format!("{account} is strict too early")
         })?;

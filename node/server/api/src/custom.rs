@@ -60,7 +60,7 @@ pub(crate) async fn serve(
         object_and_part(&view.served, namespace, rest).ok_or_else(Status::no_such_resource)?;
     let query = Query::parse(call.uri.query())?;
     let accept = call.header(header::ACCEPT.as_str()).unwrap_or("");
-    let api_request = ApiRequest { call, query, accept, fields: Ok(Default::default()) };
+    let api_request = ApiRequest { call, query, accept, fields: Ok(Default::default()), is_forced_apply: false };
     let fields = FieldSelector::parse(&view.served, api_request.query.get("fieldSelector").unwrap_or(""));
     let selected = fields.as_ref().ok().and_then(FieldSelector::name).unwrap_or("");
     let (verb, object_name) = match access::verb_of(&call.method) {

@@ -113,6 +113,8 @@ pub struct ApiRequest<'a> {
     pub accept: &'a str,
     /// The field selector, parsed once so that authorization and execution use the same one.
     pub fields: Result<FieldSelector, FieldSelectorError>,
+    /// Whether it is a forced apply without a resourceVersion. No other client's write can make that fail, so it is no lock.
+    pub(crate) is_forced_apply: bool,
 }
 
 impl ApiRequest<'_> {

@@ -78,7 +78,7 @@ async fn dispatch(api: &Arc<ApiState>, call: BufferedRequest) -> Result<ApiRespo
         }
         _ => Ok(FieldSelector::default()),
     };
-    let request = ApiRequest { call: &call, query, accept, fields };
+    let request = ApiRequest { call: &call, query, accept, fields, is_forced_apply: false };
     access::permit_route(api, &request, &route).await?;
     match route {
         ParsedRoute::Document(content_type, text) if is_read(&call) => {

@@ -82,7 +82,7 @@ pub(crate) async fn submit(
         request_id: request_id(request.call)?,
     };
     crate::attribution::attribute(api, request.call, &mut write);
-    crate::access::strict::apply_to(api, request.call, &mut write).await?;
+    crate::access::strict::apply_to(api, request, &mut write).await?;
     let is_local = write.durability == Durability::Local;
     let mut reply = match api.backend.write(write).await? {
         Ok(reply) => reply,

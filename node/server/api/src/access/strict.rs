@@ -14,7 +14,7 @@ use skein_model::request::{Durability, WriteError, WriteOp, WriteRequest};
 use super::credential::RECHECK_INTERVAL;
 use crate::backend::ApiRef;
 use crate::caller::PresentedCredential;
-use crate::request::{BufferedRequest, RequestTarget};
+use crate::request::{ApiRequest, BufferedRequest, RequestTarget};
 use crate::response::rejected_otherwise;
 use crate::state::ApiState;
 
@@ -61,18 +61,19 @@ pub(crate) async fn until_rejected(api: Arc<ApiState>, user: RequestUser) {
 ///
 /// # Errors
 /// When it could not be recorded that the account is strict.
-pub(crate) async fn apply_to(api: &ApiState, call: &BufferedRequest, request: &mut WriteRequest) -> Result<(), Status> {
-    if request.op.if_heads().is_none() && !matches!(request.op, WriteOp::Create { .. }) {
+pub(crate) async fn apply_to(api: &ApiState, request: &ApiRequest<'_>, write: &mut WriteRequest) -> Result<(), Status> {
+    if write.op.if_heads().is_none() && !matches!(write.op, WriteOp::Create { .. }) {
         return Ok(());
     }
+    let call = request.call;
     let account = for_user(api, &call.caller.user).await?;
+    let is_lock = consistency::is_lock_write(&write.op) && !request.is_forced_apply;
     // A person who impersonates an account does not make it strict.
-    let takes_lock =
-        account.stateful_lock_record.is_some() && call.caller.by.is_none() && consistency::is_lock_write(&request.op);
+    let takes_lock = is_lock && account.stateful_lock_record.is_some() && call.caller.by.is_none();
     if takes_lock || account.consistency != Consistency::Local {
-        request.durability = Durability::Strict;
+        write.durability = Durability::Strict;
     }
-    if takes_lock { Box::pin(record_lock(api, call, request)).await } else { Ok(()) }
+    if takes_lock { Box::pin(record_lock(api, call, write)).await } else { Ok(()) }
 }
 
 /// Records that an account has taken a lock, unless its record says so already.

@@ -80,8 +80,13 @@ pub(super) fn settle<'a>(
 ) -> BoxFuture<'a, Result<bool, Status>> {
     Box::pin(async move {
         let (key, call) = (stored.key(), BufferedRequest::from_daemon(MERGE_USER, MANAGER));
-        let api_request =
-            ApiRequest { call: &call, query: Query::default(), accept: "", fields: Ok(Default::default()) };
+        let api_request = ApiRequest {
+            call: &call,
+            query: Query::default(),
+            accept: "",
+            fields: Ok(Default::default()),
+            is_forced_apply: false,
+        };
         let (namespace, name) = (key.namespace().unwrap_or("").into(), key.name().into());
         let mut request =
             CustomRequest { api, request: &api_request, view: view.clone(), namespace, name, part: WriteTarget::Whole };

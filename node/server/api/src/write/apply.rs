@@ -42,7 +42,10 @@ pub(crate) async fn apply(
     let options = ApplyOptions::from_query(request.query.iter())?;
     let (namespace, name) = (&*target.object.namespace, target.name());
     let applied = AppliedConfiguration::read(target.resource, namespace, name, &request.call.body, &options)?;
-    apply_read(api, request, target, &applied, &options).await
+    let is_forced_apply = options.force && applied.resource_version.is_none();
+    let request =
+        ApiRequest { query: request.query.clone(), fields: request.fields.clone(), is_forced_apply, ..*request };
+    apply_read(api, &request, target, &applied, &options).await
 }
 
 /// Applies a parsed body.
