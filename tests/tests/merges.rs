@@ -177,6 +177,20 @@ fn upgrades_keep_their_sides_although_they_merged_before_an_uninstallation_arriv
 
 #[test]
 #[ignore = "takes minutes; tests/long runs it"]
+fn helm_lists_what_runs_although_an_uninstallation_deleted_the_records_of_two_other_installations() -> LabResult<()> {
+    use history::Action::{Install, Rename, Uninstall, UninstallKeepingHistory};
+    // Only one of the two deleted records of the first revision is recreated, and the namespace decides which.
+    let history = |seed| History {
+        seed,
+        tool: history::Tool::Helm,
+        before: Vec::new(),
+        sides: vec![vec![Install], vec![Install, Uninstall], vec![Install, Rename, UninstallKeepingHistory]],
+    };
+    ensure_none(&run_histories((0..8).map(history).collect(), THREE_SIDES, heal)?)
+}
+
+#[test]
+#[ignore = "takes minutes; tests/long runs it"]
 fn drawn_histories_hold() -> LabResult<()> {
     let (first, mut failures) = (variable("SKEIN_SEED", 0)?, Vec::new());
     for round in 0..variable("SKEIN_ROUNDS", 1)? {

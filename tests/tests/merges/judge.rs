@@ -52,13 +52,15 @@ pub(super) fn judge(application: &Application<'_>) -> LabResult<Verdict> {
         |actions: &&Vec<Action>| actions.iter().any(|action| !matches!(action, Action::Grant | Action::Revoke));
     let is_expected = application.history.sides.iter().filter(changes).count() > 1;
     ensure(is_expected || application.history.has(Action::removes), || format!("a false alarm: {conflict}"))?;
-    let verdict = resolve(application, &conflict, running).map_err(rule(3))?;
+    let (verdict, plan) = resolve(application, &conflict, running).map_err(rule(3))?;
     eventually("the end of the conflict", START, || check_unlisted(application)).map_err(rule(5))?;
     // An application with the wrong password does not respond, so nothing can be compared with Helm's records.
     if application.history.tool != Tool::Helm || matches!(verdict, Verdict::Excused) {
         return Ok(verdict);
     }
-    eventually("Helm's records", START, || check_records(application)).map_err(rule(5))?;
+    let resolution =
+        |failure: LabError| LabError::new(format!("{failure}\nThe conflict: {conflict}\nIts resolution: {plan}"));
+    eventually("Helm's records", START, || check_records(application)).map_err(rule(5)).map_err(resolution)?;
     if observe(application)?.is_some() {
         application.upgrade_all_values().map_err(rule(5))?;
     }
@@ -152,12 +154,12 @@ fn check_in_effect(application: &Application<'_>, mut running: Option<Running>) 
 }
 
 /// Takes a side that has lost anything, or by the seed keeps the merge. `observed` is an error if the application does not respond: then
-/// it is unknown which side is in force, and a listed one must be taken.
+/// it is unknown which side is in force, and a listed one must be taken. Also returns what the command has printed.
 fn resolve(
     application: &Application<'_>,
     conflict: &Value,
     observed: LabResult<Option<Running>>,
-) -> LabResult<Verdict> {
+) -> LabResult<(Verdict, String)> {
     let (responds, running) = (observed.is_ok(), observed.ok().flatten());
     let name = conflict["application"].as_str().unwrap_or("");
     let listed = conflict["sides"].as_array().into_iter().flatten().filter_map(|side| side["machines"].as_array());
@@ -186,8 +188,8 @@ fn resolve(
     if let Some(node) = uninstalling_node(application, &listed).filter(|_| seed % 4 == 2) {
         let plan = application.skein(2, &format!("conflicts take {name} --from {node} --yes"))?;
         let is_gone = || ensure(observe(application)?.is_none(), || "it runs".to_owned());
-        eventually("the uninstallation", PATIENCE, is_gone).map_err(|failure| failure.while_doing(plan))?;
-        return Ok(Verdict::Taken);
+        eventually("the uninstallation", PATIENCE, is_gone).map_err(|failure| failure.while_doing(plan.clone()))?;
+        return Ok((Verdict::Taken, plan));
     }
     let ends_records =
         application.history.has(|action| matches!(action, Action::Prune | Action::UninstallKeepingHistory));
@@ -196,9 +198,10 @@ fn resolve(
         let plan = application.skein(2, &format!("conflicts keep {name} --yes"))?;
         if !application.history.has(Action::removes) || !responds {
             let has_data = || check_any_row(application, &application.running(1)?);
-            eventually("the application after keep", PATIENCE, has_data).map_err(|error| error.while_doing(plan))?;
+            eventually("the application after keep", PATIENCE, has_data)
+                .map_err(|error| error.while_doing(plan.clone()))?;
         }
-        return Ok(Verdict::Kept);
+        return Ok((Verdict::Kept, plan));
     };
     let plan = application.skein(2, &format!("conflicts take {name} --from {node} --yes"))?;
     let is_restored = || {
@@ -207,8 +210,9 @@ fn resolve(
         ensure(missing.is_empty(), || format!("{missing:?} is missing"))
     };
     match eventually(&format!("the version of {node}"), PATIENCE, is_restored) {
-        Err(_) if has_unusable_password(application) => Ok(Verdict::Excused),
-        outcome => outcome.map(|_| Verdict::Taken).map_err(|failure| failure.while_doing(plan)),
+        Err(_) if has_unusable_password(application) => Ok((Verdict::Excused, plan)),
+        Err(failure) => Err(failure.while_doing(plan)),
+        Ok(_) => Ok((Verdict::Taken, plan)),
     }
 }
 
