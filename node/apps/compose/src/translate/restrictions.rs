@@ -27,7 +27,7 @@ impl Translator<'_> {
     /// Restricts the containers of a pod, which must have been translated.
     pub(super) fn restrict(&mut self, pod: &mut PodBuilder) {
         for (index, name) in pod.services.clone().iter().enumerate() {
-            if let Some(log) = self.log_retention(name).filter(|log| *log != LogRetention::DEFAULT) {
+            if let Some(log) = self.log_retention(name) {
                 for hook in 0..self.service(name).pre_start.len() {
                     pod.engine_mut(init_container_name(name, hook)).log = Some(log);
                 }
@@ -60,7 +60,7 @@ impl Translator<'_> {
         }
     }
 
-    /// `None`: the service does not limit its log.
+    /// `None`: the service leaves its log to the engine's settings.
     fn log_retention(&mut self, name: &str) -> Option<LogRetention> {
         let logging = &self.service(name).logging;
         let default_files = match logging.driver.as_deref() {
@@ -93,7 +93,11 @@ impl Translator<'_> {
                 self.error(&path, "must be greater than 0, as in max-size: 10m and max-file: 3");
             }
         }
-        (max_size.is_some() || max_files.is_some()).then(|| LogRetention {
+        if max_size.is_none() && max_files.is_none() {
+            // A driver that the file names must not give way to the engine's, which may be `none`.
+            return logging.driver.is_some().then_some(LogRetention::DEFAULT);
+        }
+        Some(LogRetention {
             max_size: max_size.unwrap_or(LogRetention::DEFAULT.max_size),
             max_files: max_files.unwrap_or(default_files),
         })

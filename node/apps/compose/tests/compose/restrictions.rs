@@ -138,13 +138,19 @@ fn no_network_and_log_limits_become_engine_options() {
     let text = "services:
       closed: {image: a, network_mode: none, logging: {driver: none}, pre_start: [{command: x}]}
       small: {image: a, logging: {options: {max-size: 5m}}}
-      usual: {image: a, logging: {driver: json-file, options: {max-size: 10m, max-file: 3}}}";
+      usual: {image: a, logging: {driver: json-file, options: {max-size: 10m, max-file: 3}}}
+      named: {image: a, logging: {driver: json-file}}
+      plain: {image: a}";
     let planned = plan(&ProjectDir::with(&[]), text).unwrap();
     let closed = engine_options(&planned, "closed");
     assert_eq!(closed["closed"]["noNetwork"], true);
     assert_eq!(["closed", "closed--start-0"].map(|name| &closed[name]["log"]["maxFiles"]), [0, 0]);
     assert_eq!(engine_options(&planned, "small")["small"]["log"], json!({"maxSize": 5_000_000, "maxFiles": 1}));
-    assert_eq!(engine_options(&planned, "usual")["usual"]["log"], Value::Null);
+    for name in ["usual", "named"] {
+        assert_eq!(engine_options(&planned, name)[name]["log"], json!({"maxSize": 10_000_000, "maxFiles": 3}));
+    }
+    // Only this service is left to the engine's settings.
+    assert_eq!(engine_options(&planned, "plain")["plain"]["log"], Value::Null);
 }
 
 #[test]
