@@ -32,14 +32,8 @@ export function backupContents(schedule, { name, namespaces = [] }) {
   return foldable(`backup ${name}`, `Holds ${listed(namespaces)}`, inside, name === schedule.backups[0].name);
 }
 
-/**
- * A little data must not be rounded to none.
- * @param {number | null} size
- */
-function sizeOf(size) {
-  if (size === null) return 'no data in this backup';
-  return size < 1024 ? `${size} B` : bytes(size);
-}
+/** @param {number | null} size */
+const sizeOf = size => (size === null ? 'no data in this backup' : bytes(size));
 
 /**
  * @param {Schedule} schedule

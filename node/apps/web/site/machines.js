@@ -4,7 +4,7 @@ import { h, icon } from './dom.js';
 import { drill } from './drill.js';
 import { inviteButton } from './invite.js';
 import { nodeHint } from './own-node.js';
-import { dots, empty, filter, rows, soft, top } from './parts.js';
+import { dots, empty, filter, rows, section, soft, top } from './parts.js';
 import { reach } from './reach.js';
 import { link, linkTo } from './routes.js';
 import { allPods, cluster } from './status.js';
@@ -41,11 +41,14 @@ export function linkOf(machine) {
 export function machinesPage() {
   const { field, fits } = filter('Filter machines');
   const shown = cluster.status.machines.filter(machine => fits(machine.name));
+  const upgrade = upgradeProgress({ hasEnded: false });
+  const list = shown.length ? machineList(shown) : empty('No machine matches', 'Try fewer letters.');
   return [
     top('Machines', [], field, inviteButton()),
     troubles(({ about, kind }) => about?.kind === 'Node' || MACHINE_TROUBLES.has(kind)),
-    upgradeProgress({ hasEnded: false }),
-    shown.length ? machineList(shown) : empty('No machine matches', 'Try fewer letters.'),
+    upgrade,
+    // An upgrade lists the machines too.
+    upgrade ? section('Load and workloads', list) : list,
     nodeHint('To invite a machine or run a drill'),
     cluster.status.machines.length > 1 && reach(),
     witness(),

@@ -88,7 +88,7 @@ function valueRow(state, value) {
     { key: value.id },
     labelled('Key', h('input', { value: value.key, oninput: rename, ...TYPING })),
     value.lineBreak ? labelled('Value', valueField(value, name)) : h('p.field', {}, h('span', {}, 'Value'), 'Only a file can replace it.'),
-    h('div.buttons', {}, soft(describe(value)), fileButton(state, value, name), removeButton),
+    h('div.buttons', {}, soft(describe(value)), h('div.buttons', {}, fileButton(state, value, name), removeButton)),
   );
 }
 

@@ -53,6 +53,8 @@ export function amount(quantity) {
 }
 
 export function bytes(n) {
+  // A little data must not be rounded to none.
+  if (n < UNITS.Ki) return `${Math.round(n)} B`;
   if (n >= UNITS.Gi) return `${(n / UNITS.Gi).toFixed(1)} GiB`;
   return n >= UNITS.Mi ? `${Math.round(n / UNITS.Mi)} MiB` : `${Math.round(n / UNITS.Ki)} KiB`;
 }
