@@ -30,8 +30,13 @@ volumes:
   data: {x-skein: {class: local, size: 128Mi}}
 `;
 
-const inDb = script => run(`skein compose -p wiki exec -T db sh -c '${script}' 2>&1 || true`);
-const hasRows = rows => until(`db has the rows "${rows}"`, async () => (await inDb('cat /data/rows')).trim() === rows);
+/** The projects that are deployed from a directory and are not started, each with its service's further attributes. */
+const IDLE_PROJECTS = { tool: 'ports: ["8104:80"], volumes: ["./motd:/motd:ro"]', bound: 'volumes: ["./data:/data"], cpus: 2' };
+
+const inDb = (script, project = 'wiki') => run(`skein compose -p ${project} exec -T db sh -c '${script}' 2>&1 || true`);
+const hasRows = (rows, project) =>
+  until(`db has the rows "${rows}"`, async () => (await inDb('cat /data/rows', project)).trim() === rows);
+const namesAt = async (api, path) => (await api.get(path)).items.map(({ metadata }) => metadata.name);
 const fill = (user, label, value) => user.find('#ask').getByLabel(label, { exact: true }).fill(value);
 const backUpTo = place => `SKEIN_BACKUP_PASSPHRASE='${PASSPHRASE}' skein backup --to ${place} --every 6h`;
 const closeNotice = (user, ...texts) => user.press('Close', user.find('.note', ...texts));
@@ -59,7 +64,23 @@ async function deploy({ user, api }) {
   await user.sees('.note', 'Deployed wiki');
   assert.equal((await api.get('/skein/v1/releases?project=wiki')).items[0].outcome, 'succeeded');
   await inDb('echo ann > /data/rows; sync');
+  for (const [name, attributes] of Object.entries(IDLE_PROJECTS)) {
+    const file = `services: {app: {image: "bb:1", pull_policy: never, restart: always, ${attributes}}}`;
+    await run(`mkdir -p ${name}/data; cd ${name}; echo hello > motd; chmod 644 motd; echo '${file}' > compose.yaml`);
+    await run(`cd ${name}; skein compose create 2>&1`);
+  }
   await run(backUpTo(folder));
+}
+
+async function storedFiles({ api }) {
+  const body = namespace => ({ namespace, host: 'h1', machines: 2 });
+  const mismatch = async namespace => (await api.create('/skein/v1/page/project?mismatch=true', body(namespace))).mismatch;
+  for (const project of ['wiki', ...Object.keys(IDLE_PROJECTS)]) assert.equal(await mismatch(project), undefined, project);
+  const path = '/apis/apps/v1/namespaces/bound/deployments/app';
+  const { containers } = (await api.get(path)).spec.template.spec;
+  containers[0].resources.limits.cpu = '1';
+  await api.patch(path, { spec: { template: { spec: { containers } } } });
+  assert.match(await mismatch('bound'), /does not match what is deployed for app/);
 }
 
 async function failingProbe({ user, api }) {
@@ -69,10 +90,11 @@ async function failingProbe({ user, api }) {
   await api.delete(`${DEPLOYMENTS}/sick`);
 }
 
-async function review(user, passphrase, mode) {
+async function review(user, passphrase, { project = 'wiki', mode, newName } = {}) {
   await user.go('backups');
-  await user.press('Restore', user.find('.contents li', 'wiki'));
+  await user.press('Restore', user.find('.contents li', project));
   if (mode) await user.find('#ask').getByLabel('How').selectOption(mode);
+  if (newName) await fill(user, 'New name', newName);
   await fill(user, 'Passphrase', passphrase);
   await user.answer('Review');
 }
@@ -86,7 +108,7 @@ async function restoreDeleted({ user, api }) {
   await user.answer('End it');
   await ends(user, 'The schedule has ended');
   await user.sees('.facts', 'It has ended');
-  await until('wiki is gone', async () => (await api.get('/api/v1/namespaces')).items.every(({ metadata }) => metadata.name !== 'wiki'));
+  await until('wiki is gone', async () => !(await namesAt(api, '/api/v1/namespaces')).includes('wiki'));
 
   await review(user, 'wrong');
   await user.sees('#ask[open] .failure', 'the passphrase does not open');
@@ -103,16 +125,25 @@ async function restoreDeleted({ user, api }) {
 
 async function restoreBeside({ user, api }) {
   await inDb('echo bob > /data/rows; sync');
-  await review(user, PASSPHRASE, 'keep');
+  await review(user, PASSPHRASE, { mode: 'keep' });
   await user.sees('#ask[open]', 'This would change nothing');
   await user.answer('Close');
-  await review(user, PASSPHRASE, 'rename');
-  await user.sees('#ask[open]', 'wiki stays as it is');
+  await review(user, PASSPHRASE, { mode: 'copy' });
+  await user.sees('#ask[open]', 'wiki stays as it is', 'stays down until you start it');
   await user.answer('Restore');
-  await user.sees('#ask .outcome');
+  await user.sees('#ask .outcome', 'wiki is restored as wiki-restored');
   await user.look('restored-beside');
-  await ends(user, 'restored as wiki-restored/data');
+  await user.answer('the project wiki-restored');
+  await user.sees('.top', 'wiki-restored', 'down');
+  await user.press('Start');
+  await user.sees('#ask .summary li', 'create', 'db');
+  assert.equal(await user.find('#ask .summary li', 'volume').count(), 0);
+  await user.look('start-project');
+  await user.answer('Start');
+  await user.sees('.note', 'Started wiki-restored');
+  await hasRows('ann', 'wiki-restored');
   await hasRows('bob');
+  await run('skein compose -p wiki-restored down 2>&1');
 
   await user.go('volume/wiki-restored/data');
   await user.press('Convert');
@@ -120,6 +151,52 @@ async function restoreBeside({ user, api }) {
   await ends(user, 'has the class copies');
   assert.ok((await api.get('/skein/v1/volumes?namespace=wiki-restored')).items[0].backedUpMs);
   await user.sees('.volumes li', 'class copies', 'Last backup');
+}
+
+async function unsafeCopies({ user, api }) {
+  const record = () => api.get('/api/v1/namespaces/wiki/secrets/compose');
+  const [namespaces, { data }] = [await namesAt(api, '/api/v1/namespaces'), await record()];
+  await review(user, PASSPHRASE, { project: 'tool', mode: 'copy', newName: 'wiki' });
+  await user.sees('#ask[open] .failure', 'the namespace wiki exists');
+  await user.answer('Cancel');
+  await review(user, PASSPHRASE, { project: 'bound', mode: 'copy' });
+  await user.sees('#ask[open] .failure', '/data is a path of the machine', 'Nothing was changed');
+  await user.look('restore-unsafe-copy');
+  await user.answer('Cancel');
+  assert.deepEqual([await namesAt(api, '/api/v1/namespaces'), (await record()).data], [namespaces, data]);
+
+  await review(user, PASSPHRASE, { project: 'tool', mode: 'copy' });
+  await user.sees('#ask .notes li', "app has the original's ports");
+  await user.look('restore-copy');
+  await user.answer('Restore');
+  await user.answer('the project tool-restored');
+  await user.sees('section', 'It was restored from a backup');
+  user.expectedStatus = 422;
+  await user.press('Start');
+  await ends(user, 'has the port 8104');
+  user.expectedStatus = undefined;
+  assert.deepEqual(await namesAt(api, '/apis/apps/v1/namespaces/tool-restored/deployments'), []);
+}
+
+/** A hundred backups would take minutes, so the node's note on older ones is made up. */
+async function forgetPlace({ user, api }) {
+  await user.page.route('**/skein/v1/page/backups', async route => {
+    const response = await route.fetch();
+    await route.fulfill({ response, body: (await response.text()).replace('"isTruncated":false', '"isTruncated":true') });
+  });
+  await user.go('backups');
+  await user.page.reload();
+  await user.sees('.hint', 'These are the newest 1.');
+  await user.page.unrouteAll({ behavior: 'wait' });
+
+  const hasRecord = async () => (await namesAt(api, '/api/v1/namespaces/kube-system/secrets')).includes('skein-backup-ended');
+  assert.ok(await hasRecord());
+  await user.press('Forget this place');
+  await user.answer('Forget it');
+  await ends(user, `has no record of ${folder}`);
+  await user.sees('.empty', 'No backups are scheduled');
+  assert.ok(!(await hasRecord()));
+  assert.match(await run(`SKEIN_BACKUP_PASSPHRASE='${PASSPHRASE}' skein backup check --from ${folder}`), /: intact/);
 }
 
 async function changeTag(user, tag) {
@@ -152,13 +229,20 @@ async function rollouts({ user, api }) {
   await user.sees('.note', 'web has 2 pods. The autoscaler load keeps that between 2 and 2');
 }
 
-async function drainQuestion({ user }) {
+async function drainQuestion({ user, api }) {
+  const held = deployment('held');
+  held.metadata.annotations = { 'skein.dev/partition': 'hold' };
+  Object.assign(held.spec.template.spec, { nodeName: undefined, nodeSelector: { 'kubernetes.io/hostname': 'h2' } });
+  await api.create(DEPLOYMENTS, held);
+  await until('held runs', async () => (await api.workload('held')).ready === 1);
   await user.go('machine/h2');
   await user.press('Drain');
   await user.sees('#ask .notes li', 'The service db of wiki will stop');
-  assert.equal(await user.find('#ask .notes li').count(), 1);
+  await user.sees('#ask .notes li', 'Deployment default/held will stop: it may run on no other machine');
+  assert.equal(await user.find('#ask .notes li').count(), 2);
   await user.look('drain-question');
   await user.answer('Cancel');
+  await api.delete(`${DEPLOYMENTS}/held`);
 }
 
 async function crashingUpdate({ user }) {
@@ -196,6 +280,8 @@ async function backupsElsewhere({ user, api }) {
 
 async function deadMachine({ user }) {
   await fault('stop h2');
+  await user.go('machines');
+  await user.sees('.machine.gone', 'h2', 'unreachable for');
   for (const page of ['machines', 'machine/h2', 'volume/wiki/data']) {
     await user.go(page);
     await user.sees('.trouble', 'h2 is unreachable', 'sudo skein remove h2');
@@ -207,7 +293,7 @@ async function deadMachine({ user }) {
   assert.doesNotMatch(await user.find('#ask').textContent(), /undo/);
   await user.look('restore-while-off');
   await user.find('#ask').getByLabel('How').selectOption('rename');
-  await fill(user, 'New name, for its volumes only', 'rescued');
+  await fill(user, 'New name', 'rescued');
   await user.answer('Review');
   await user.answer('Restore');
   await ends(user, 'restored as rescued/data');
@@ -215,11 +301,14 @@ async function deadMachine({ user }) {
 
 const STEPS = [
   ['a project is called deployed once it is healthy', deploy],
+  ['stored files match their mounts, limits and placement until one is edited', storedFiles],
   ['a failing health check shows its output', failingProbe],
   ['a deleted project is restored after the schedule has ended, and a wrong passphrase keeps its dialog', restoreDeleted],
-  ['its data is restored under another name, and is still backed up after a conversion', restoreBeside],
+  ['it is restored and started under another name, and is still backed up after a conversion', restoreBeside],
+  ['a copy takes no name, no path and no port of another project', unsafeCopies],
+  ['the place of an ended schedule is forgotten, and its backups stay', forgetPlace],
   ['a failed, a paused and an autoscaled change say what has come of them', rollouts],
-  ['a drain names the service that will stop', drainQuestion],
+  ['a drain names what will stop, also under the policy hold', drainQuestion],
   ['a crashing update is called failed', crashingUpdate],
   ['an upgrade shows its progress', upgrade],
   ['backups on another machine link to its dashboard', backupsElsewhere],

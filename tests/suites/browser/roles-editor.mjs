@@ -1,4 +1,4 @@
-// The steps of the test of roles in which bob, the editor of the namespace shop, uses Secrets, logs and a terminal.
+// The steps of the test of roles in which bob, the editor of the namespace shop, uses Secrets, logs, a terminal and an Ingress.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -116,4 +116,25 @@ export async function readStoppedLog(test) {
   await bob.sees('.log.ranged[aria-busy=false]', 'db is up');
   assert.equal(await bob.find('.log p').count(), 2);
   bob.expectedStatus = undefined;
+}
+
+/** An hour of requests would take an hour, so their numbers are made up. */
+export async function seeIngress({ bob }) {
+  await kubectl("-n shop create ingress site --class other --rule 'shop.example/*=absent:80'");
+  await bob.go('services');
+  await bob.sees('.route', 'shop.example', 'absent:80', 'no such Service');
+  await bob.press('Requests, errors and latency');
+  await bob.sees('.empty', 'No requests');
+
+  const series = scale => Array.from({ length: 60 }, (_, minute) => (minute % 7) * scale);
+  const values = { requests: series(20), errors: series(1), latencyP95Us: series(9000) };
+  const hosts = ['shop.example', 'other.example'].map(host => ({ host, ...values }));
+  await bob.page.route(/\/skein\/v1\/host-graphs\?/, route => route.fulfill({ json: { stepSeconds: 60, endMs: Date.now(), hosts } }));
+  await bob.page.reload();
+  await bob.sees('.hosts > li', 'shop.example', '120 a minute', 'Server errors', '54 ms');
+  assert.equal(await bob.find('.hosts > li').count(), 1);
+  await bob.look('ingress-graphs');
+  await bob.go('services');
+  await bob.page.unrouteAll({ behavior: 'wait' });
+  await kubectl('-n shop delete ingress site');
 }

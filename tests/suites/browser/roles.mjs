@@ -6,7 +6,8 @@ import { connect } from 'node:http2';
 
 import { Visitor, launch } from './browser.mjs';
 import { endFaults, run, until } from './lab.mjs';
-import { editSecret, readLogs, readStoppedLog, seeTerminalEnd } from './roles-editor.mjs';
+import { editSecret, readLogs, readStoppedLog, seeIngress, seeTerminalEnd } from './roles-editor.mjs';
+import { longLists, manyContainers, manyNamespaces } from './roles-limits.mjs';
 import { HIDDEN, createObjects, kubectl } from './roles-objects.mjs';
 import { tour } from './roles-tour.mjs';
 
@@ -197,6 +198,26 @@ async function withoutRole(test) {
   await tab.close();
 }
 
+async function signOutInOtherTab(test) {
+  const tab = await test.logIn('cleo');
+  await tab.go('object/ConfigMap/blog/texts');
+  await tab.press('Edit');
+  await tab.find('textarea').fill('# Only for cleo.');
+  await tab.navigate('Events');
+  await until('the draft is stored', async () => (await tab.stored()).includes('Only for cleo'));
+  tab.expectedStatus = 401;
+  const other = await tab.page.context().newPage();
+  await other.goto(origin);
+  await other.locator('.leave').click();
+  await tab.page.bringToFront();
+  await tab.sees('main', 'Log in');
+  await enter(tab, 'vera');
+  await tab.go('object/ConfigMap/blog/texts');
+  await tab.sees('.yaml', 'colour: red');
+  assert.ok(!(await tab.stored()).includes('Only for cleo'));
+  await tab.close();
+}
+
 async function administrator(test) {
   const ann = await test.logIn('ann');
   assert.deepEqual(await tour(ann, test.pod, {}), []);
@@ -250,10 +271,15 @@ const STEPS = [
   ['a log says what it leaves out, and is read by time', readLogs],
   ['a terminal says why it has ended', seeTerminalEnd],
   ["a stopped service's log is searched and saved", readStoppedLog],
+  ['an Ingress says that its Service is missing, and has the graphs of its own hosts', seeIngress],
   ["a user without a role is told so, and does not get the last user's draft", withoutRole],
   ['a viewer sees every namespace, and changes nothing', viewer],
   ['a user of two namespaces sees both, or chooses one', twoNamespaces],
   ['a role without pods edits what it allows', customRole],
+  ['a draft does not pass to the next user after a sign-out in another tab', signOutInOtherTab],
+  ['a history, a search, a list and what a namespace holds say that they are cut short', longLists],
+  ['a log says which containers it leaves out', manyContainers],
+  ['a user of many namespaces is told that some are left out', manyNamespaces],
   ['an administrator sees all users, and what a namespace holds before deleting it', administrator],
   ['no file is lost when a connection expires, and a page that lacks one says so', missingFile],
 ];
