@@ -179,14 +179,15 @@ fn upgrades_keep_their_sides_although_they_merged_before_an_uninstallation_arriv
 #[ignore = "takes minutes; tests/long runs it"]
 fn helm_lists_what_runs_although_an_uninstallation_deleted_the_records_of_two_other_installations() -> LabResult<()> {
     use history::Action::{Install, Rename, Uninstall, UninstallKeepingHistory};
-    // Only one of the two deleted records of the first revision is recreated, and the namespace decides which.
+    // Only one side's record of the first revision is recreated. The order in which the sides meet decides which.
     let history = |seed| History {
         seed,
         tool: history::Tool::Helm,
         before: Vec::new(),
         sides: vec![vec![Install], vec![Install, Uninstall], vec![Install, Rename, UninstallKeepingHistory]],
     };
-    ensure_none(&run_histories((0..8).map(history).collect(), THREE_SIDES, heal)?)
+    ensure_none(&run_histories((0..4).map(history).collect(), THREE_SIDES, heal_in_two_steps)?)?;
+    ensure_none(&run_histories((0..4).map(history).collect(), THREE_SIDES, heal)?)
 }
 
 #[test]

@@ -46,8 +46,8 @@ class Stack:
         (self.folder() / ".env").write_text(f"TAG={version}\n")
 
     def edit(self) -> None:
-        """Edits the settings where they always were."""
-        self.shell(f"sed -i s/first/second/ {self.settings}; skein compose up -d")
+        """Edits the settings where they always were. As under Docker, `up` restarts nothing for that."""
+        self.shell(f"sed -i s/first/second/ {self.settings}; skein compose up -d; skein compose restart")
 
     def set_up(self, address: str) -> None:
         self.read(address)

@@ -249,7 +249,7 @@ fn replace(cluster: &mut Cluster, witness: &WitnessServer) -> LabResult<String> 
     is_prompt(pause)?;
     steady(cluster)?;
     let script = format!(
-        "{}; export SKEIN_BACKUP_PASSPHRASE=sesame; mkdir backups; skein backup --to backups
+        "{}; export SKEIN_BACKUP_PASSPHRASE=sesame; mkdir backups; skein backup --to backups --exclude $(dirname $PWD)/acks
          skein witness unset; skein restore --from backups --namespace kube-system --yes; skein witness",
         variables(witness.endpoint())
     );

@@ -119,13 +119,14 @@ impl<'a> HelmRelease<'a> {
 
     /// Whether its records disagree with each other, or with the objects that a side gets back.
     pub(super) fn needs_resolution(&self, desired: &DesiredValues) -> bool {
-        let deployed = self.revisions.iter().filter(|release_revision| release_revision.status() == "deployed");
+        let deployed = self.revisions.iter().filter(|release_revision| release_revision.status() == "deployed").count();
         let is_overruled = |revision: &ReleaseRevision<'_>| self.is_concurrent(revision) && revision.is_uninstalled();
         let restores = desired.targets.keys().any(|name| self.history.current(name).is_none());
         self.first_contested().is_some()
-            || deployed.count() > 1
+            || deployed > 1
             || self.revisions.iter().any(is_overruled)
-            || (restores && self.last().is_some_and(ReleaseRevision::is_uninstalled))
+            // Helm goes by the last revision, and would not list the deployed one.
+            || ((restores || deployed > 0) && self.last().is_some_and(ReleaseRevision::is_uninstalled))
     }
 
     /// Whether another side has written or deleted its record meanwhile.

@@ -11,12 +11,15 @@
 //! 5. Each upgrade *prunes* the records beyond `--history-max`. So deleted records mean an uninstallation only if objects of the release
 //!    were deleted too, and the deleter's side has kept no later record, or has installed the release anew.
 //! 6. Pruning may delete the record that another side has marked as uninstalled. That side's saved version then stands in for the record.
+//! 7. If an uninstallation deletes the records of two other installations, only one value of each is recreated. Where that leaves only an
+//!    uninstalled history, the saved `deployed` records stand in too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use skein_crdt_state::{ChangeMessage, LosingValue, ObjectKey, ObjectState, Scalar, Store};
 use skein_model::conflicts::MERGE_USER;
+use skein_model::conflicts::saved::SavedVersion;
 use skein_primitives::NodeId;
 
 use super::{ApplicationConflict, ConflictSide, DiscardedWork};
@@ -47,6 +50,12 @@ pub struct HelmRevision {
     pub manager: String,
     /// The labels of its record, which alone has those of `helm install --labels`.
     pub labels: FieldValues,
+}
+
+impl HelmRevision {
+    fn has_status(&self, status: &str) -> bool {
+        self.release.as_ref().is_some_and(|release| release["info"]["status"] == status)
+    }
 }
 
 /// The records of a conflict's Helm release.
@@ -119,36 +128,43 @@ impl ApplicationConflict {
             records.pruned.extend(saved.filter(|name| name.name.starts_with(RECORD_PREFIX)));
         }
         revisions.extend(pruned_uninstallations);
+        let has = |status: &str| revisions.iter().any(|revision| revision.has_status(status));
+        if has("uninstalled") && !has("deployed") {
+            let saved = self.saved_records().filter_map(|saved| self.stand_in(store, saved));
+            revisions.extend(saved.filter(|revision| revision.has_status("deployed")));
+        }
         HelmRecords { revisions, has_deleted_objects: self.has_deleted_objects(), ..records }
+    }
+
+    fn saved_records(&self) -> impl Iterator<Item = &SavedVersion> {
+        self.saved.iter().filter(|version| version.summary.object.name().starts_with(RECORD_PREFIX))
     }
 
     /// Rule 6.
     fn deleted_uninstallations(&self, store: &Store) -> Vec<HelmRevision> {
-        let mut revisions = Vec::new();
-        for saved in self.saved.iter().filter(|version| version.summary.object.name().starts_with(RECORD_PREFIX)) {
-            let record = &saved.summary.object;
-            let mut discards =
-                self.objects.iter().filter(|object| object.key == *record).flat_map(|object| &object.discards);
-            let is_discarded = discards.any(|discard| matches!(discard, DiscardedWork::Deleted { .. }));
-            let Some(mut fields) = saved.fields(store).filter(|_| is_discarded && saved.deletion().is_some()) else {
-                continue;
-            };
-            let release = fields.get(RECORD).and_then(text_of).and_then(helm::unpack);
-            if release.as_ref().is_none_or(|release| release["info"]["status"] != "uninstalled") {
-                continue;
-            }
-            fields.retain(|path, _| path.starts_with(LABELS));
-            revisions.push(HelmRevision {
-                record: record.clone(),
-                release,
-                sides: self.side_of(&saved.summary.node).into_iter().collect(),
-                is_in_force: false,
-                was_deleted: true,
-                manager: saved.summary.author.as_ref().map(|author| author.manager.clone()).unwrap_or_default(),
-                labels: fields,
-            });
-        }
-        revisions
+        let is_discarded = |saved: &&SavedVersion| {
+            let records = self.objects.iter().filter(|object| object.key == saved.summary.object);
+            let mut discards = records.flat_map(|object| &object.discards);
+            saved.deletion().is_some() && discards.any(|discard| matches!(discard, DiscardedWork::Deleted { .. }))
+        };
+        let deleted = self.saved_records().filter(is_discarded).filter_map(|saved| self.stand_in(store, saved));
+        deleted.filter(|revision| revision.has_status("uninstalled")).collect()
+    }
+
+    /// A saved version as a revision of the side that has saved it. `None`: its fields are not kept.
+    fn stand_in(&self, store: &Store, saved: &SavedVersion) -> Option<HelmRevision> {
+        let mut fields = saved.fields(store)?;
+        let release = fields.get(RECORD).and_then(text_of).and_then(helm::unpack);
+        fields.retain(|path, _| path.starts_with(LABELS));
+        Some(HelmRevision {
+            record: saved.summary.object.clone(),
+            release,
+            sides: self.side_of(&saved.summary.node).into_iter().collect(),
+            is_in_force: false,
+            was_deleted: true,
+            manager: saved.summary.author.as_ref().map(|author| author.manager.clone()).unwrap_or_default(),
+            labels: fields,
+        })
     }
 
     fn live_revisions(&self, store: &Store) -> Vec<(HelmRevision, RevisionOrigin)> {
