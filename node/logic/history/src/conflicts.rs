@@ -199,7 +199,7 @@ fn discards(
     }
     for version in saved {
         let object_discards = by_object.entry(version.summary.object.clone()).or_default();
-        for discard in discards_only_in(store, version) {
+        for discard in discards_only_in(store, version, saved) {
             if !object_discards.contains(&discard) {
                 object_discards.push(discard);
             }
@@ -210,7 +210,7 @@ fn discards(
 }
 
 /// What only a saved version shows to be discarded.
-fn discards_only_in(store: &Store, version: &SavedVersion) -> Vec<DiscardedWork> {
+fn discards_only_in(store: &Store, version: &SavedVersion, all: &[SavedVersion]) -> Vec<DiscardedWork> {
     let (key, node) = (&version.summary.object, version.summary.node);
     let mut discards = Vec::new();
     if let Some(resolving) = &version.resolving {
@@ -220,7 +220,10 @@ fn discards_only_in(store: &Store, version: &SavedVersion) -> Vec<DiscardedWork>
         SaveCause::Deletion(deletion) => {
             let is_restored = live_object_named_like(store, key).is_some_and(|object| match key.kind().as_str() {
                 VOLUME_CLAIM_KIND => RevivalSource::from_claim(object).is_some_and(|revived| revived.from == *key),
-                _ => saved::digest(&saved::current_fields(store, object)) == deletion.digest,
+                _ => {
+                    saved::digest(&saved::current_fields(store, object)) == deletion.digest
+                        && !has_lost_in_merge(version, all)
+                }
             });
             if deletion.saved_with.is_none() && store.is_over(key) && !is_restored {
                 discards.push(DiscardedWork::Deleted { holder: node, deleter: deletion.deleter });
@@ -243,10 +246,19 @@ fn discards_only_in(store: &Store, version: &SavedVersion) -> Vec<DiscardedWork>
     discards
 }
 
+/// Whether the node of a deleted version had lost values of that object in an earlier merge. A recreated object has only the winning ones.
+fn has_lost_in_merge(deleted: &SavedVersion, all: &[SavedVersion]) -> bool {
+    let deleted = &deleted.summary;
+    let mut merged = all.iter().filter(|version| version.merge().is_some()).map(|version| &version.summary);
+    merged.any(|before| {
+        before.node == deleted.node && before.object == deleted.object && !before.writes.is_subset(&deleted.writes)
+    })
+}
+
 /// The saved versions that no conflict needs any more.
 pub fn obsolete<'a>(store: &Store, saved: &'a [SavedVersion], invalid: &InvalidObjects) -> Vec<&'a SavedVersion> {
     let (unresolved, mut resolved): (Vec<&SavedVersion>, Vec<&SavedVersion>) =
-        saved.iter().partition(|version| is_unresolved(store, version, invalid));
+        saved.iter().partition(|version| is_unresolved(store, version, saved, invalid));
     let deleted_applications: BTreeSet<&str> =
         unresolved.iter().filter_map(|version| Some(version.deletion()?.application.as_str())).collect();
     let contested: BTreeSet<&ObjectKey> = unresolved.iter().map(|version| &version.summary.object).collect();
@@ -267,7 +279,7 @@ pub fn obsolete<'a>(store: &Store, saved: &'a [SavedVersion], invalid: &InvalidO
 }
 
 /// Whether the object of a saved version still has a conflict, or may have one.
-fn is_unresolved(store: &Store, version: &SavedVersion, invalid: &InvalidObjects) -> bool {
+fn is_unresolved(store: &Store, version: &SavedVersion, all: &[SavedVersion], invalid: &InvalidObjects) -> bool {
     let key = &version.summary.object;
     let object = store.object(key);
     // This node cannot tell until it has the merge or the deletion that led to the saved version.
@@ -278,7 +290,7 @@ fn is_unresolved(store: &Store, version: &SavedVersion, invalid: &InvalidObjects
     is_store_behind
         || invalid.contains_key(key)
         || object.is_some_and(|object| !fields::from_store(store, object).is_empty())
-        || !discards_only_in(store, version).is_empty()
+        || !discards_only_in(store, version, all).is_empty()
 }
 
 /// The saved versions whose contents must be dropped to stay within [`saved::MAX_BYTES`]. The namespace with the most
