@@ -168,18 +168,10 @@ pub(super) fn with_flags(flags: &CommonDeployFlags, request: UpRequest) -> UpReq
     }
 }
 
-/// `up` at the home of a migrated project brings its services back there, because people and their jobs count on `docker exec`. The
-/// services run wherever they are, so a failure only warns.
+/// Brings the services with claims back to the home of a migrated project. They run wherever they are, so a failure only warns.
 fn return_home(plan: OperationPlan, cluster: &ClusterState, up: &UpPlan, request: &UpRequest) -> OperationPlan {
-    if request.is_for_run || request.no_recreate || request.no_start {
-        return plan;
-    }
-    let Some(node) = request.node.as_deref() else { return plan };
     let Some(record) = cluster.record_secret().and_then(skein_compose::ProjectRecord::from_secret) else { return plan };
-    let is_migrated = record.docker_names.is_some() && record.migrating.is_none();
-    if !is_migrated || record.home.as_deref() != Some(node) {
-        return plan;
-    }
+    let Some(node) = request.node_to_return_to(&record) else { return plan };
     let Some(due) = reach::homeward(cluster, &up.services, node) else { return plan };
     match ReplicaRelocation::new(cluster, &due, node, &request.random) {
         Ok(relocation) => plan.relocate(relocation.optional()),

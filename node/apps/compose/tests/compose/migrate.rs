@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use skein_compose::ProjectRecord;
 use skein_compose::plan::{self, DockerContainer, MigrateRequest, MigrationPlan, PathContents, PlanStep, reach};
 
 use crate::{DiskFiles, ProjectDir, World, texts};
@@ -168,6 +169,23 @@ fn a_path_is_read_only_if_no_mount_of_it_writes() {
         let mut world = World::default();
         migrate(&mut world, &project(volumes));
         assert_eq!(world.cluster().originals()[0].is_read_only, is_read_only);
+    }
+}
+
+#[test]
+fn up_at_home_recreates_a_service_without_volumes_that_runs_elsewhere() {
+    let dir = ProjectDir::with(&[("compose.yaml", "services: {proxy: {image: p, restart: always, ports: ['80:80']}}")]);
+    for (node, is_recreated) in [("attic", false), ("shed", true)] {
+        let mut world = World::default();
+        migrate(&mut world, &dir);
+        let mut record = world.cluster().record_secret().and_then(ProjectRecord::from_secret).unwrap();
+        (record.migrating, record.docker_names) = (None, Some(BTreeMap::new()));
+        world.run(&[PlanStep::Apply(record.secret())]);
+        world.give_pod("proxy", "proxy-1", node);
+        let before = world.template("proxy");
+        assert_eq!(reach::homeward(&world.cluster(), &["proxy".to_owned()], "attic"), None);
+        world.up(&dir);
+        assert_eq!(world.template("proxy") != before, is_recreated, "on {node}");
     }
 }
 

@@ -190,8 +190,21 @@ pub fn needed_by<'a>(cluster: &ClusterState, pod: &'a Value) -> Result<Option<(&
     }
 }
 
-/// The move of the services among `services` that prefer the node `home`, run elsewhere, and can return.
+/// The move of the services with claims among `services` that prefer the node `home`, run elsewhere, and can return.
 pub fn homeward(cluster: &ClusterState, services: &[String], home: &str) -> Option<ServiceMove> {
+    let mut workloads = returning(cluster, services, home);
+    workloads.retain(|workload| claims_of(workload).next().is_some());
+    move_of(&workloads)
+}
+
+/// The services without claims that can return likewise. They must be recreated: after a restart, a pod stays with its container.
+pub(crate) fn homeward_without_claims(cluster: &ClusterState, services: &[String], home: &str) -> Vec<String> {
+    let workloads = returning(cluster, services, home).into_iter();
+    let without_claims = workloads.filter(|workload| claims_of(workload).next().is_none());
+    without_claims.flat_map(|workload| summary_of(workload).services).collect()
+}
+
+fn returning<'a>(cluster: &'a ClusterState, services: &[String], home: &str) -> Vec<&'a Value> {
     let is_due = |item: &&Value| {
         let affinity = &item.template()["spec"]["affinity"]["nodeAffinity"];
         let summary = summary_of(item);
@@ -208,7 +221,7 @@ pub fn homeward(cluster: &ClusterState, services: &[String], home: &str) -> Opti
             all.extend(group);
         }
     }
-    move_of(&all)
+    all
 }
 
 /// Whether each of these services has a pod on a machine. A scheduled one gets none before its next run.

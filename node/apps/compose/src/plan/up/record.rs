@@ -15,6 +15,7 @@ use crate::cluster::{ClusterState, ProjectRecord, name_of};
 use crate::files::ProjectFiles;
 use crate::json::JsonExt as _;
 use crate::legacy;
+use crate::plan::reach;
 use crate::problem::Problem;
 use crate::project::Project;
 use crate::source::ProjectSource;
@@ -66,7 +67,7 @@ pub fn record(
     record.release(&request.renewed_images);
     record.review_holds(project, cluster, &project.select(&request.services, !request.no_deps));
     legacy::keep_hostnames(&mut record, cluster);
-    note_recreated(&mut record, project, request);
+    note_recreated(&mut record, project, cluster, request);
     Ok(record)
 }
 
@@ -206,15 +207,18 @@ fn update_home(
 }
 
 /// A new value for a service changes its pod template, which replaces its pods.
-fn note_recreated(record: &mut ProjectRecord, project: &Project, request: &UpRequest) {
+fn note_recreated(record: &mut ProjectRecord, project: &Project, cluster: &ClusterState, request: &UpRequest) {
     let named = project.select(&request.services, false);
-    for service in project.select(&request.services, !request.no_deps) {
+    let selected = Vec::from_iter(project.select(&request.services, !request.no_deps));
+    let home = request.node_to_return_to(record);
+    let returning = home.map(|home| reach::homeward_without_claims(cluster, &selected, home)).unwrap_or_default();
+    for service in selected {
         let is_recreated = if named.contains(&service) {
             request.force_recreate || request.renew_unnamed
         } else {
             request.recreate_deps
         };
-        if is_recreated {
+        if is_recreated || returning.contains(&service) {
             record.recreated.insert(service, crate::names::hash(&request.random));
         }
     }

@@ -92,6 +92,14 @@ pub struct UpRequest {
 }
 
 impl UpRequest {
+    /// The node to which this `up` brings the services back after a failover. That is the home of a migrated project, if `up` runs there,
+    /// because people and their jobs count on `docker exec`.
+    pub fn node_to_return_to(&self, record: &ProjectRecord) -> Option<&str> {
+        let may_restart = !(self.is_for_run || self.no_recreate || self.no_start);
+        let is_migrated = record.docker_names.is_some() && record.migrating.is_none();
+        self.node.as_deref().filter(|node| may_restart && is_migrated && record.home.as_deref() == Some(*node))
+    }
+
     /// The containers and the networks of the Docker on the project's home, if that machine was inspected.
     pub(crate) fn docker_at_home(
         &self,
