@@ -222,7 +222,7 @@ fn discards_only_in(store: &Store, version: &SavedVersion, all: &[SavedVersion])
                 VOLUME_CLAIM_KIND => RevivalSource::from_claim(object).is_some_and(|revived| revived.from == *key),
                 _ => {
                     saved::digest(&saved::current_fields(store, object)) == deletion.digest
-                        && !has_lost_in_merge(version, all)
+                        && !has_lost_in_merge(key, all)
                 }
             });
             if deletion.saved_with.is_none() && store.is_over(key) && !is_restored {
@@ -246,13 +246,9 @@ fn discards_only_in(store: &Store, version: &SavedVersion, all: &[SavedVersion])
     discards
 }
 
-/// Whether the node of a deleted version had lost values of that object in an earlier merge. A recreated object has only the winning ones.
-fn has_lost_in_merge(deleted: &SavedVersion, all: &[SavedVersion]) -> bool {
-    let deleted = &deleted.summary;
-    let mut merged = all.iter().filter(|version| version.merge().is_some()).map(|version| &version.summary);
-    merged.any(|before| {
-        before.node == deleted.node && before.object == deleted.object && !before.writes.is_subset(&deleted.writes)
-    })
+/// Whether a merge had discarded values of an object before its deletion arrived. The recreated object has only the winning ones.
+fn has_lost_in_merge(key: &ObjectKey, all: &[SavedVersion]) -> bool {
+    all.iter().any(|version| version.merge().is_some() && version.summary.object == *key)
 }
 
 /// The saved versions that no conflict needs any more.
